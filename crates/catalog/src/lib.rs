@@ -1,10 +1,11 @@
 //! The catalog: a replicated directory in which masters, foremen and workers find each other by
 //! name.
 //!
-//! [`Directory`] is the replicated state. [`CatalogReplica`] is one replica: a state machine around
-//! the Raft library that uses no socket, file, thread or clock. A driver does the IO. The driver
-//! feeds the replica messages from other replicas, client requests and journal sync notifications,
-//! followed by a tick. The replica returns journal records, client responses, and messages.
+//! [`Directory`] is the replicated key-value state, and its *revision* counts its changes.
+//! [`CatalogReplica`] is one replica: a state machine around the Raft library that uses no socket,
+//! file, thread or clock. A driver does the IO. The driver feeds the replica messages from other
+//! replicas, client requests and journal sync notifications, followed by a tick. The replica
+//! returns journal records, client responses, and messages.
 //!
 //! The *log* is Raft's sequence of entries, numbered by index. The *journal* is the file that
 //! stores the log, as records with sequence numbers (`Lsn`). A message's *gate* says which journal
@@ -15,8 +16,7 @@
 //! linearizable unless the client asks for a stale read. One round of heartbeats confirms all reads
 //! that arrived together. Every request has a deadline and gets a response.
 //!
-//! Links, frames and client retries are in `muster-node`. Labels such as "guarantee C4" refer to
-//! `docs/reference/guarantees.md`.
+//! Links, frames and client retries are in `muster-node`. `muster-proto` defines the shared terms.
 //!
 //! # Where to change what
 //!

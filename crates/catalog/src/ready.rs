@@ -2,8 +2,8 @@
 //!
 //! The library hands over its work in batches of type `Ready`. For each `Ready`, the replica writes
 //! the new Raft log entries to its journal on disk, sends the messages, and applies the committed
-//! entries to the directory (the catalog's replicated data). The journal is synced asynchronously,
-//! so one sync may make several batches durable.
+//! entries to the directory. The journal is synced asynchronously, so one sync may make several
+//! batches durable.
 //!
 //! This file also compacts the log, and compares the directory's hash with the leader's.
 

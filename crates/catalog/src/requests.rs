@@ -1,8 +1,7 @@
 //! Tracks a catalog replica's client requests from arrival to response. Every request has a
 //! deadline, and gets a response even if it times out.
 //!
-//! The catalog's data is a key-value *directory*, replicated with Raft. There are three main kinds
-//! of request:
+//! There are three main kinds of request:
 //!
 //! - A *command* changes the directory. The leader proposes it, and answers once it is applied.
 //! - A *query* reads the directory.

@@ -1,5 +1,5 @@
-//! Tracks each task attempt at the site, from the moment a parent (a master or another foreman)
-//! leases it until its result is in the spool, the foreman's durable store of results.
+//! Tracks each task attempt at the site, from the moment a parent leases it until its result is in
+//! the spool.
 //!
 //! The central type is `SiteLeases`, which holds the stage of each lease, the scheduler and the
 //! results that are still being downloaded. Leases are kept only in memory.
@@ -8,8 +8,8 @@
 //!
 //! 1. `leases` accepts the task, which then waits for its inputs. If the task's predecessors have
 //!    not succeeded yet, `leases_ahead` holds it back.
-//! 2. `placement` assigns the task to a child (a worker or another foreman). `recall`, `stragglers`
-//!    and `long_runs` may move it later.
+//! 2. `placement` assigns the task to a child. `recall`, `stragglers` and `long_runs` may move it
+//!    later.
 //! 3. `results` handles the child's report. A result waits in `arrivals` until its files are
 //!    downloaded. An attempt that ended without a result goes to `losses`.
 //! 4. `releases` drops the leases and results that the parent no longer needs.

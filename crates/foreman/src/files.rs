@@ -1,8 +1,7 @@
 //! Manages the files in the site's cache and their disk space.
 //!
-//! This module fetches and evicts files. A *lease* is a task that the foreman's
-//! parent has assigned to this site. When the disk is full, a lease either waits for free space (is
-//! *parked*) or is given back to the parent.
+//! This module fetches and evicts files. When the disk is full, a lease is either parked or given
+//! back to the parent.
 //!
 //! `staging` requests the inputs of a lease. `fetches` handles each finished download, and `inputs`
 //! marks the lease as ready when its last input arrives. `site_data` reads inputs from the site's

@@ -16,18 +16,28 @@
 //! 5. `Leased`: a worker has it.
 //! 6. `Arriving`: it has ended, and its outputs are being fetched.
 //!
-//! Leases are kept in memory. After the foreman crashes, each worker sends an *inventory* of the
+//! Leases are kept in memory. After the foreman crashes, each worker sends an inventory of the
 //! attempts that it still runs, and the masters lease the other tasks again.
 //!
 //! A foreman keeps working without a link to its masters. For this case the spool also holds
-//! *reserves*: tasks that the site may start while their master is unreachable.
+//! reserves.
 //!
 //! Foremen may have foremen as parents, to any depth: nothing here depends on whether a parent is a
 //! master.
 //!
-//! [`Foreman`] consists of components that each own their state. It works in *turns*: a batch of
-//! inputs followed by one `Input::Tick`. `routing` passes each input to a component, and `turn`
-//! runs the components' steps in order at the tick.
+//! [`Foreman`] consists of components that each own their state. It works in turns. `routing`
+//! passes each input to a component, and `turn` runs the components' steps in order at the tick.
+//!
+//! # Terms
+//!
+//! `muster-proto` defines the shared terms.
+//!
+//! - A *class* is the scheduler's queue for tasks with equal requirements.
+//! - A result is *arriving* from the child's report until it is *spooled*, that is, written to the
+//!   spool.
+//! - A *pinned* file is protected from eviction. A *parked* lease waits for disk space without
+//!   requesting its inputs.
+//! - A *run* is one execution of an attempt on a worker.
 //!
 //! # Where to change what
 //!

@@ -1,5 +1,4 @@
-//! The foreman's connections to its parents (masters or other foremen) and its children (workers or
-//! other foremen).
+//! The foreman's connections to its parents and its children.
 //!
 //! - `parents` and `children` handle the frames from these peers. They call the crate's `attempts`
 //!   module to create and end leases.
@@ -9,7 +8,7 @@
 //! - `offers` sums the children's resources, within those limits.
 //! - `projects` tracks the projects whose tasks reach the site.
 //! - `master_copies` chooses among master processes that run from copies of the same state.
-//! - `masters` stores each master's templates, the settings that many tasks share.
+//! - `masters` stores each master's templates.
 
 pub(crate) mod children;
 pub(crate) mod master_copies;

@@ -1,8 +1,8 @@
 //! Reserves: waiting tasks that a master hands to the site in advance, so that the site has work to
-//! start while the master is unreachable (guarantee F8). Each task in a reserve is an *entry*.
+//! start while the master is unreachable (guarantee F8).
 //!
 //! When the link to the master is lost, an entry is queued (`Ready`) and then placed on a worker
-//! (`Leased`). Its result is stored at the site (spooled) until the master returns.
+//! (`Leased`). Its result is spooled until the master returns.
 //!
 //! ```text
 //!          added             link lost              placed            result
@@ -157,8 +157,8 @@ impl Foreman {
         self.advance_entries(master, &tasks, out);
     }
 
-    /// Journals a master's drain windows, the periods in which a host or site must not get that
-    /// master's tasks. The reserve must respect the windows even after a restart.
+    /// Journals a master's drain windows. The reserve must respect the windows even after a
+    /// restart.
     pub(crate) fn record_drains(&mut self, link: LinkId, drains: &Drains, out: &mut Vec<Effect>) {
         let reserve = self.stored_reserves().by_master.get(&drains.master);
         if self.links.parents.is_route_to(link, drains.master)

@@ -4,9 +4,6 @@
 //! `files::fetches`. Work that can be batched across inputs is deferred to the next tick (see
 //! the module `turn`).
 //!
-//! A *pool* starts workers, as batch jobs or over ssh. It decides how many from the *demand*, a
-//! summary of the waiting tasks.
-//!
 //! The `meter_*` calls record core time for usage accounting.
 
 use muster_proto::machine::{Input, Output, Relation, StoreEvent};

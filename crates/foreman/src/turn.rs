@@ -1,8 +1,7 @@
 //! Runs the foreman's deferred work at the end of a turn.
 //!
-//! A turn is a batch of inputs followed by a tick. The inputs are mainly frames from the foreman's
-//! parents, which lease tasks to it, and from its children, which run the tasks. Their handlers
-//! defer most work to the tick, which does it in a fixed order.
+//! The inputs are mainly frames from the foreman's parents and children. Their handlers defer most
+//! work to the tick, which does it in a fixed order.
 
 use muster_proto::Time;
 use muster_sched::send_now;
@@ -37,7 +36,6 @@ impl Foreman {
         self.writes.poll_fetches(&mut self.cache, out);
 
         // 3. Restart lost attempts, queue tasks from reserves, and assign ready leases to slots.
-        //    A reserve holds tasks that the site may start while their master is disconnected.
         self.restart_lost(out);
         self.update_reserves(now, out);
         if self.policy.is_open() && !self.offers.is_stalled() {
@@ -77,8 +75,7 @@ impl Foreman {
         self.needs_tick = self.leases.needs_tick;
     }
 
-    /// Tells the scheduler the time. This may begin or end a drain, a period in which a host gets
-    /// no tasks.
+    /// Tells the scheduler the time. This may begin or end a drain.
     pub(crate) fn advance_time(&mut self, now: Time) {
         if self.leases.sched.advance_drains(now) {
             masters::note_changed_drains(&mut self.leases, &mut self.links.parents);

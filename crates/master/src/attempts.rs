@@ -1,9 +1,8 @@
 //! Manages the attempts of a task, from its first lease to its outcome.
 //!
 //! The state has two parts. [`Leases`] tracks where each task is, and owns the scheduler and the
-//! links to children (workers and foremen). [`Queues`] decides when and where a task is queued.
-//! Neither is durable: after a restart, `recovery` rebuilds them from the attempts that the
-//! children say they hold.
+//! links to children. [`Queues`] decides when and where a task is queued. Neither is durable: after
+//! a restart, `recovery` rebuilds them from the attempts that the children say they hold.
 //!
 //! This module journals checkpoints, failed attempts, and the children that hold leases. It returns
 //! outcomes to its caller instead of recording them, because the `users`, `chains` and `files`

@@ -1,5 +1,4 @@
-//! Decides how long files are kept, both in the master's store and at sites. A *site output* is a
-//! task output that stays at the site that produced it.
+//! Decides how long files are kept, both in the master's store and at sites.
 //!
 //! The life of a file:
 //!

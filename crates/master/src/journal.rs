@@ -22,7 +22,7 @@ pub(crate) struct MasterJournal {
     has_event_log: bool,
     /// Whether `LogEvent::Repeated` is reported even without an event log.
     pub logs_repeats: bool,
-    /// The total core time (cores multiplied by run time) of the tasks in the event log.
+    /// The total core time of the tasks in the event log.
     pub core_times: CoreTimes,
     /// Entries missing from the event log, because the master was killed before writing them.
     unlogged: VecDeque<LogEntry>,
@@ -138,8 +138,7 @@ impl MasterJournal {
         self.state.lineage.take_unneeded()
     }
 
-    /// Takes the templates (settings shared by many tasks) that no task or user session uses any
-    /// more.
+    /// Takes the templates that no task or user session uses any more.
     pub fn take_unused_templates(&mut self) -> Vec<TemplateId> {
         self.state.take_unused_templates()
     }

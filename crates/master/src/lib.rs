@@ -3,9 +3,8 @@
 //! The state has two parts. [`DurableState`] is rebuilt by replaying a journal, so it survives a
 //! crash. It records that a task was submitted, *accounted* (given its outcome) and delivered to
 //! the user. Links, leases and results that are being downloaded are kept only in memory, and a
-//! restarted master relearns them from its children (workers and foremen). It adopts the attempts
-//! that they still run, receives their stored results again, and issues new leases only for tasks
-//! that no child holds.
+//! restarted master relearns them from its children. It adopts the attempts that they still run,
+//! receives their stored results again, and issues new leases only for tasks that no child holds.
 //!
 //! The diagram shows a task's stages. A task is `Arriving` while the master downloads the files of
 //! the result that a child has reported.
@@ -22,12 +21,24 @@
 //! and `views` answers queries. Each module documents the state that it owns, and takes any other
 //! state as arguments. Only `router` sees all modules: it dispatches inputs and orders the steps.
 //!
-//! The state machine does no IO. A *driver* handles sockets, files and clocks, and calls it in
-//! *turns*: a batch of inputs followed by a tick. Inputs mostly just change the state, and the tick
-//! emits the collected effects. A burst of reports therefore costs one frame of acknowledgements
-//! and one frame of new tasks for each child.
+//! The state machine does no IO. A driver handles sockets, files and clocks, and calls it in turns.
+//! Inputs mostly just change the state, and the tick emits the collected effects. A burst of
+//! reports therefore costs one frame of acknowledgements and one frame of new tasks for each child.
 //!
 //! `muster-sched` chooses the child for each task.
+//!
+//! # Terms
+//!
+//! `muster-proto` defines the shared terms.
+//!
+//! - A *class* is the scheduler's queue for tasks with equal requirements.
+//! - A *variant* is a copy of a template that the master has adjusted, for example to request more
+//!   memory.
+//! - A *late site* has a reserve, and has not reported since the master was away.
+//! - A site output's *maker* is the task that produced it.
+//! - A client *announces* a file before it submits tasks that use the file.
+//! - An outcome is *delivered* once the user has acknowledged it. Its *streams* are the ends of the
+//!   task's stdout and stderr. A *pack* is a file with the streams of several outcomes.
 //!
 //! # Where to change what
 //!
@@ -123,8 +134,7 @@ pub struct MasterConfig {
     /// The wall-clock time at startup.
     pub wall: WallStart,
     /// Set if the master takes over from another process, using a copy of that process's state. The
-    /// value is the highest epoch that the other process is known to have used. An epoch is a
-    /// number that grows with each start of the master.
+    /// value is the highest epoch that the other process is known to have used.
     pub take_over: Option<Epoch>,
     /// Identifies the journal's directory. A copy of the directory has a different value.
     pub location: u64,

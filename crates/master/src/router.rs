@@ -152,7 +152,7 @@ impl Master {
         self
     }
 
-    /// Sets whether sites get reserves: tasks that they may start while the master is unreachable.
+    /// Sets whether sites get reserves.
     #[must_use]
     pub fn with_reserves(mut self, policy: ReservePolicy) -> Self {
         self.attempts.leases.reserves.policy = policy;
@@ -263,7 +263,7 @@ impl Master {
     }
 
     /// Returns the epoch in which the master last started from a copy of its state, such as a
-    /// restored backup. An epoch is a number that grows with each start.
+    /// restored backup.
     pub fn copy_epoch(&self) -> Epoch {
         // Skipped task numbers mean that the current start is itself from a copy.
         if self.skipped_tasks() > 0 {

@@ -1,8 +1,7 @@
 //! Answers queries: status, task lists, explanations and the demand for workers.
 //!
-//! This module owns the pending queries, and the latest reports from children (workers and foremen)
-//! and from pools, which start workers. It only reads the rest of the master's state, so it
-//! journals nothing and never changes a task.
+//! This module owns the pending queries, and the latest reports from children and from pools. It
+//! only reads the rest of the master's state, so it journals nothing and never changes a task.
 //!
 //! - `history` holds the recent events of tasks, and `explain` shows them to the user.
 //! - `event_log` writes task starts, worker slots and pools to the event log.

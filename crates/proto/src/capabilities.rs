@@ -114,8 +114,7 @@ impl fmt::Display for Capabilities {
 }
 
 impl Template {
-    /// Returns the capabilities that a release needs to run the tasks of this template (the command
-    /// and settings that many tasks share).
+    /// Returns the capabilities that a release needs to run the tasks of this template.
     pub fn needs(&self) -> Capabilities {
         let settings = Capabilities::IN_PLACE.when(self.in_place.is_some())
             | Capabilities::STREAMS.when(!self.streams.is_empty())

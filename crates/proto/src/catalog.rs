@@ -156,8 +156,8 @@ pub struct ProjectClaim {
     pub owner: String,
 }
 
-/// Records which process of a master is the *primary*, which alone may acknowledge work, and which
-/// *standby* (a process that mirrors the primary's journal) may take over. The record has no lease.
+/// Records which process of a master is the primary, and which standby may take over. The record
+/// has no lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrimaryRecord {
     /// The name of the project.

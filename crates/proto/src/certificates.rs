@@ -26,8 +26,7 @@ pub const REASON_BYTES_MAX: usize = 200;
 /// The value of `Peer::site` for invited users. For a user, that field names a group of accounts
 /// instead of a cluster.
 pub const PEOPLE: &str = "people";
-/// The `Peer::site` that a master uses for deputies. A deputy is an account that runs a standby
-/// master, and has the same rights as the project's owner.
+/// The `Peer::site` that a master uses for deputies.
 pub const DEPUTIES: &str = "deputies";
 
 /// The name in the certificate that a site's workers share while the authority is unreachable. Each

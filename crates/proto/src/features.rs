@@ -17,8 +17,7 @@ pub struct FeaturedWorker {
     pub counted: Counted,
 }
 
-/// Returns as many of the first `workers` as fit into an *offer*, the message in which a foreman or
-/// worker tells its parent which kinds of workers it has.
+/// Returns as many of the first `workers` as fit into an offer.
 pub fn within_offer<'a>(
     workers: impl IntoIterator<Item = &'a FeaturedWorker>,
 ) -> impl Iterator<Item = &'a FeaturedWorker> {
@@ -60,8 +59,7 @@ pub fn processor_level(offered: &BTreeSet<String>) -> u8 {
     levels.max().unwrap_or(0)
 }
 
-/// Returns whether `offered` includes every feature that `template`, the shared settings of a group
-/// of tasks, requires.
+/// Returns whether `offered` includes every feature that `template` requires.
 pub fn suffice(offered: &BTreeSet<String>, template: &Template) -> bool {
     template.features.iter().all(|feature| offered.contains(feature))
 }

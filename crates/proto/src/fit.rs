@@ -1,6 +1,5 @@
-//! Decides whether a task fits a worker. Both the schedulers and the pools, which start workers as
-//! batch jobs or over ssh, use these functions. A pool therefore never starts a worker that the
-//! scheduler would leave idle.
+//! Decides whether a task fits a worker. Both the schedulers and the pools use these functions. A
+//! pool therefore never starts a worker that the scheduler would leave idle.
 
 use std::collections::BTreeSet;
 
@@ -132,8 +131,7 @@ impl From<Resources> for Request {
 }
 
 impl Template {
-    /// Returns the resources that each task of this template (the settings that a group of tasks
-    /// shares) occupies, on all its nodes together.
+    /// Returns the resources that each task of this template occupies, on all its nodes together.
     pub fn request(&self) -> Request {
         if let Some(layout) = self.layout() {
             return self.request_of_job(layout);

@@ -36,8 +36,7 @@ id!(
     TaskId(u64), "t"
 );
 id!(
-    /// Identifies a template (the command and settings that many tasks share) within one master.
-    /// Never reused.
+    /// Identifies a template within one master. Never reused.
     TemplateId(u32), "k"
 );
 id!(

@@ -8,6 +8,56 @@
 //! machines). [`tagged`] lets types add fields compatibly, and [`legacy`] has the formats of
 //! earlier releases.
 //!
+//! # Terms
+//!
+//! The crates that build on this crate use these terms too.
+//!
+//! - A *parent* (a master or foreman) gives tasks to its *children* (workers and foremen).
+//! - A *submit* is a group of tasks that were submitted together. A task's *row* is its position in
+//!   the submit. A *template* holds the settings and inputs that tasks share, and a task's *body*
+//!   holds the rest. A *category* is a named group of similar tasks.
+//! - A task is *open* until it has an outcome. An *in-place* task runs in the user's own directory
+//!   instead of a sandbox. A *paced* task has a minimum interval between starts (`--delay`).
+//! - An *attempt* is one execution of a task, and a *lease* is the right to run one attempt. A
+//!   *lessee* is a child that may hold leases. *Staging* transfers an attempt's files. Attempts
+//!   *overlap* if they run in the same directory at the same time.
+//! - A *recall* asks for a task back unless it has started. To *vacate* an attempt is to stop it,
+//!   after a chance to save a checkpoint, so that it can continue elsewhere.
+//! - A *straggler* is an unusually slow attempt. Its *speculative run* is a second copy on another
+//!   child, and the first result wins.
+//! - A task depends on its *predecessors*, and is their *successor* or *dependent*. A *made input*
+//!   is an input that a predecessor, its *producer*, made.
+//! - A task is *leased ahead* if a site receives it before its predecessors have finished there.
+//!   Its *basis* is a checksum of the predecessor results that it used.
+//! - A *reserve* is a set of waiting tasks, its *entries*, that a site may start while their master
+//!   is unreachable.
+//! - A *site output* stays at the site that produced it, for later tasks. *Site storage* is a named
+//!   directory or bucket that a site makes available.
+//! - An *offer* lists a child's workers by *shape*: the cores, memory, disk and GPUs of one worker.
+//!   A *feature* is a label that a task can require of a worker, and a *counted resource* is a
+//!   named quantity, such as licences.
+//! - An *inventory* lists the attempts that a child holds, and is sent after each reconnect. It is
+//!   *settled* once the child knows that it is complete.
+//! - A *drain* is a period in which a host or site gets none of a master's tasks. A *quarantined*
+//!   child gets no tasks for a while because of repeated failures.
+//! - A *pool* starts workers, as batch jobs or over ssh, for the *demand*: a summary of the waiting
+//!   tasks. *Core time* is run time multiplied by requested cores, and the *ledger* records who has
+//!   used how much.
+//! - Each start of a master is an *incarnation*, and has a random id. Its *epoch* is a number that
+//!   grows with each restart or takeover. In a *takeover*, a master starts from a copy of another
+//!   master's state and replaces that master.
+//! - The *primary* is a project's active master, which alone may acknowledge work. A *standby*
+//!   mirrors the primary and can take over. A *deputy* is an account that runs a standby, and has
+//!   the rights of the project's owner.
+//! - A state machine's *driver* turns network, disk and timer events into inputs, and performs the
+//!   outputs. A *turn* is a batch of inputs followed by a tick.
+//! - The *kind* of a frame or journal record is its type, and its *schema* numbers the format of
+//!   its payload. The wire *version* applies to a whole connection. An *LSN* (log sequence number)
+//!   is the position of a journal record. A value's *weight* is an upper bound on its encoded size
+//!   in bytes.
+//! - A label such as "guarantee M7", or the prefix `m7_` of a test, refers to
+//!   `docs/reference/guarantees.md`.
+//!
 //! # Where to change what
 //!
 //! - An error's message, code or exit status: the type that implements `Diagnostic` (see

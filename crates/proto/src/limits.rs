@@ -2,16 +2,6 @@
 //!
 //! A peer that exceeds a limit is disconnected. A user's request that exceeds a limit is refused
 //! with an error that names the limit.
-//!
-//! Terms used below:
-//!
-//! - A template holds the settings that a group of tasks shares.
-//! - A child is a worker or foreman, as seen by the master or foreman that it connects to.
-//! - An offer lists a child's workers by shape, that is, by cores, memory, disk and GPUs.
-//! - A pool starts workers as batch jobs or over ssh.
-//! - A task is leased ahead if a site receives it before its predecessors have finished.
-//! - A reserve is a set of waiting tasks that a site may start while its master is unreachable.
-//! - An in-place task runs in the user's own directory instead of a sandbox.
 
 use crate::time::Span;
 
@@ -266,8 +256,7 @@ pub const RUNS_MAX: usize = 1_024;
 /// Maximum number of results that a foreman or worker keeps for a disconnected parent.
 pub const RESULTS_HELD_MAX: usize = 1_000_000;
 
-/// Maximum number of hosts and sites that one master has drained, which means that they get no new
-/// tasks.
+/// Maximum number of hosts and sites that one master has drained.
 pub const DRAINS_MAX: usize = 1_024;
 
 // Users.
@@ -313,9 +302,8 @@ pub const TASK_NUMBER_MAX: u64 = i32::MAX as u64;
 /// A master remembers which task numbers it issued after each restart, for example 1 to 500 before
 /// the first restart and 501 to 900 after it. This is the maximum number of such ranges.
 pub const ISSUED_RANGES_MAX: usize = 4_096;
-/// How much a standby raises the epoch when it takes over. The epoch is a counter, and peers obey
-/// the master with the highest value. The replaced master adds only 1 per restart, so it will not
-/// catch up.
+/// How much a standby raises the epoch when it takes over. Peers obey the master with the highest
+/// epoch. The replaced master adds only 1 per restart, so it will not catch up.
 pub const TAKE_OVER_EPOCHS: u32 = 1_000;
 /// Maximum number of task events that a master remembers for `muster explain`.
 pub const HISTORY_MAX: usize = 65_536;

@@ -1,9 +1,8 @@
 //! The interface between a state machine and its driver.
 //!
-//! The logic of each role, such as master or worker, is a state machine that performs no IO. The
-//! driver turns network, disk and timer events into `Input` values, and performs the `Output`
-//! values that the state machine returns. This file also defines the traits for journal records,
-//! from which a state machine recovers after a restart.
+//! The logic of each role, such as master or worker, is a state machine that performs no IO. This
+//! file also defines the traits for journal records, from which a state machine recovers after a
+//! restart.
 
 use crate::digest::Digest;
 use crate::ids::{LinkId, Lsn};

@@ -3,7 +3,7 @@
 //!
 //! Suppose that a master is backed up after task 100, issues tasks 101 to 150, and is then
 //! restored. The restored master must not issue 101 again, so it skips a block of numbers. Each
-//! number is also recorded with the incarnation (one lifetime of a master process) that issued it.
+//! number is also recorded with the incarnation that issued it.
 //!
 //! A task's number and incarnation form its [`TaskIdentity`]. If two copies of a master agree on
 //! one identity, they also agree on all earlier tasks. For example, if both say that incarnation A
@@ -33,8 +33,7 @@ pub struct IssuedRange {
     pub first: TaskId,
     pub last: TaskId,
     pub incarnation: Incarnation,
-    /// The master's epoch, a counter that grows with each restart, when the range began. No attempt
-    /// of these tasks has a lower epoch.
+    /// The master's epoch when the range began. No attempt of these tasks has a lower epoch.
     pub epoch: Epoch,
 }
 

@@ -1,5 +1,5 @@
-//! Results and outcomes. An attempt, which is one execution of a task, either produces a result or
-//! is lost. A task has exactly one final outcome.
+//! Results and outcomes. An attempt either produces a result or is lost. A task has exactly one
+//! final outcome.
 
 mod files;
 mod lost_files;
@@ -76,7 +76,7 @@ pub struct RunResult {
     /// A sample of the files that the task wrote but that were not returned.
     pub dropped_files: ThinVec<DroppedFile>,
     /// The worker's resource limits that are lower than the user's. Set only for a task that runs
-    /// in place (in the user's own directory instead of a sandbox).
+    /// in place.
     pub lower_limits: ThinVec<LowerLimit>,
     /// How the file list was laid out on the wire, so that a decoded result encodes to the same
     /// bytes again. New results use the default.
@@ -85,9 +85,8 @@ pub struct RunResult {
     pub interruption: Option<Box<Interruption>>,
     /// The worker's site, if the worker's foreman is a child of another foreman.
     pub site: Option<Box<str>>,
-    /// A checksum that tells the master which results of the task's predecessors (the tasks that it
-    /// depends on) the attempt is based on. Set only if the task was leased ahead, which means
-    /// before its predecessors had finished.
+    /// A checksum that tells the master which results of the task's predecessors the attempt is
+    /// based on. Set only if the task was leased ahead.
     pub basis: Basis,
     /// Whether the task asked for Bash and its shell command did run in Bash. Earlier releases use
     /// `sh`.

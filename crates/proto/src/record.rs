@@ -1,5 +1,5 @@
-//! The encoding of journal records, shared by all state machines: `kind u8 | schema u8 | payload in
-//! postcard`. The kind identifies the record's type, and the schema is its format version.
+//! The encoding of journal records, shared by all state machines:
+//! `kind u8 | schema u8 | payload in postcard`.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;

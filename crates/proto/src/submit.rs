@@ -1,4 +1,4 @@
-//! Types that describe a submit: a group of tasks that one person submitted together.
+//! Types that describe a submit.
 //!
 //! A submit's tasks come from an ensemble, a table of parameters with one row per task.
 

@@ -1,9 +1,9 @@
 //! The description of a task: its command, files, dependencies and scheduling policy.
 //!
-//! Tasks that are submitted together (a *submit*) usually differ very little. For example, a
-//! thousand tasks run the same program with the same resources, each on a different file. The
-//! common settings are therefore stored once, in a `Template`. Each task adds only a `TaskBody`
-//! with its own arguments and files.
+//! Tasks that are submitted together usually differ very little. For example, a thousand tasks run
+//! the same program with the same resources, each on a different file. The common settings are
+//! therefore stored once, in a `Template`. Each task adds only a `TaskBody` with its own arguments
+//! and files.
 
 mod argv;
 mod changes;
@@ -101,7 +101,7 @@ pub struct Template {
     /// releases give the task the whole device.
     pub gpu_share_milli: u32,
     /// Whether the tasks change something other than their outputs. If so, neither they nor their
-    /// dependents are *leased ahead*: sent to a site before their dependencies have finished.
+    /// dependents are leased ahead.
     pub side_effects: bool,
     /// Whether a trailing `sh -c COMMAND` runs in Bash on workers that have Bash. Ignored when
     /// deciding whether two tasks are the same.
@@ -513,7 +513,7 @@ impl Default for Policy {
     }
 }
 
-/// How a scheduler chooses among its children (workers and foremen) that can run a task.
+/// How a scheduler chooses among its children that can run a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Algorithm {
     /// The first child with enough free resources.

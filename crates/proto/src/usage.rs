@@ -1,8 +1,8 @@
 //! The usage ledger, which records core time and GPU time.
 //!
 //! Time is charged to *accounts*, and the ledger has one row per account and hour. Most accounts
-//! sum one person's task attempts for one project at one site. Each pool, a group of workers that
-//! run as batch jobs, also has an account, which sums the time of those jobs.
+//! sum one person's task attempts for one project at one site. Each pool also has an account, which
+//! sums the time of its batch jobs.
 //!
 //! A worker's usage is recorded by the foreman or master that it is connected to. Foremen forward
 //! their rows towards the master. A row's totals only increase, so a duplicate or late copy can be

@@ -108,7 +108,7 @@ pub const KEYS_VERSION: u16 = TENTH_VERSION;
 
 /// The wire version of release 0.4.
 pub const TENTH_VERSION: u16 = 10;
-/// The first version with reserves: tasks that a site may start while its master is unreachable.
+/// The first version with reserves.
 pub const RESERVES_VERSION: u16 = 12;
 /// The first version whose masters resume a user's interrupted upload.
 pub const RESUME_VERSION: u16 = 12;

@@ -1,8 +1,8 @@
 //! The primary master's replication queue: the journal records and file deletions that its standby
 //! has not confirmed yet, in the order in which they are sent.
 //!
-//! Records are numbered by their log sequence number (LSN). A `Cursor` walks the queue for one
-//! connection, and turns its entries into the steps that the driver sends.
+//! Records are numbered by their LSN. A `Cursor` walks the queue for one connection, and turns its
+//! entries into the steps that the driver sends.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

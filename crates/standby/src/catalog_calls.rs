@@ -1,5 +1,5 @@
 //! The calls with which a primary master or its standby reads and replaces their record in the
-//! catalog. The record says which process is the primary. Only one call is in flight at a time.
+//! catalog. Only one call is in flight at a time.
 
 use muster_proto::Time;
 use muster_proto::catalog::{PrimaryRecord, VersionedRecord};

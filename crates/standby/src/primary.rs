@@ -1,15 +1,12 @@
 //! The primary master's side of failover.
 //!
-//! A standby keeps a *mirror*, which is a copy of the primary's journal and files. It may take over
-//! only if the mirror has everything that the primary has acknowledged.
+//! A standby may take over only if its mirror has everything that the primary has acknowledged.
 //!
-//! The catalog, a separate service, settles this with one versioned record for each master. The
-//! record names the primary. If it also names a mirror, that standby may take over. So for as long
-//! as the record might name a mirror, the primary holds back each acknowledgement until the standby
-//! has the data.
+//! If the catalog's record names a mirror, that standby may take over. So for as long as the record
+//! might name a mirror, the primary holds back each acknowledgement until the standby has the data.
 //!
-//! Every change to the record is a compare-and-swap, or *swap* for short. A swap that has timed out
-//! can still be applied later. See the crate documentation for the full rules.
+//! A swap that has timed out can still be applied later. See the crate documentation for the full
+//! rules.
 
 use muster_proto::catalog::{PrimaryRecord, VersionedRecord};
 use muster_proto::machine::{Deadline, Machine};

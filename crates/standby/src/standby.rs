@@ -1,10 +1,9 @@
-//! The state machine of a process that waits to become the *primary*, a project's active master.
+//! The state machine of a process that waits to become the primary.
 //!
 //! The process is usually a standby, which mirrors the primary's state. A restarted primary also
 //! begins here, because its standby may have taken over meanwhile.
 //!
-//! The catalog, a replicated key-value store, has a record that names the primary. The process
-//! polls that record, and takes over by replacing it with a compare-and-swap.
+//! The process polls the catalog's record, and takes over by replacing it with a compare-and-swap.
 
 use muster_proto::catalog::{PrimaryRecord, VersionedRecord};
 use muster_proto::machine::{Deadline, Machine};

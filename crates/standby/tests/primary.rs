@@ -1,10 +1,9 @@
 //! Scripted tests of a primary master, for cases that the simulator's `standby` profile does not
 //! generate.
 //!
-//! A standby mirrors the primary's journal. Once the standby has caught up, the primary adds it to
-//! the primary's record in the catalog with a compare-and-swap ("swap"). The standby may then take
-//! over, so the primary may acknowledge work only up to the journal position (LSN) that the standby
-//! has stored. This position is `ack_limit`.
+//! Once the standby has caught up, the primary adds it to the primary's record in the catalog with
+//! a swap. The standby may then take over, so the primary may acknowledge work only up to the LSN
+//! that the standby has stored. This position is `ack_limit`.
 
 use muster_proto::catalog::{PrimaryRecord, VersionedRecord};
 use muster_proto::machine::Machine;
@@ -24,8 +23,8 @@ fn only_a_take_over_replaces_a_record_with_a_standby() {
         standby: standby.map(MirrorId),
         ..own_record()
     };
-    // Our process has epoch 5 (each start raises the epoch) and state directory (`copy`) 1. It may
-    // replace only an older record: one with a lower epoch, or with the same epoch and directory.
+    // Our process has epoch 5 and state directory (`copy`) 1. It may replace only an older record:
+    // one with a lower epoch, or with the same epoch and directory.
     for (other_record, may_start, may_take_over) in [
         (other_record(4, 2, None), true, true),
         (other_record(4, 2, Some(9)), false, true),

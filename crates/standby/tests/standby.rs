@@ -1,9 +1,8 @@
 //! Tests when a standby master tries to take over from a silent primary.
 //!
-//! The catalog has a record that names the primary and the standby that may replace it. A standby
-//! takes over with a compare-and-swap of this record (`CatalogCall::Swap`). In these tests the
-//! primary has process id 1 and state directory `CopyId(1)`, and the standby has id 2 for both. The
-//! record names the standby by its replication stream, `MirrorId(9)`.
+//! A standby takes over with a compare-and-swap of the catalog's record (`CatalogCall::Swap`). In
+//! these tests the primary has process id 1 and state directory `CopyId(1)`, and the standby has id
+//! 2 for both. The record names the standby by its replication stream, `MirrorId(9)`.
 
 use muster_proto::catalog::{PrimaryRecord, VersionedRecord};
 use muster_proto::machine::Machine;

@@ -1,5 +1,4 @@
-//! The content store: files named by the digest of their bytes. In this crate, "object" and
-//! "contents" both mean a stored file. The store's directory contains:
+//! The content store: files named by the digest of their bytes. The store's directory contains:
 //!
 //! - `segment-N`: many small objects in one file, written only by the process that owns the store;
 //!   see `small_files`.
@@ -13,10 +12,6 @@
 //! An object appears only when it is complete and verified, so several processes can share a store
 //! without locking. For example, a worker owns a store and shares it with the helper processes that
 //! run its tasks.
-//!
-//! To avoid hashing a file again, the store *seals* it after verifying it: it puts a mark into the
-//! file's metadata that any write invalidates. If a file cannot be sealed, the process instead
-//! remembers the file's *stamp*, a snapshot of its metadata, and checks that for changes.
 //!
 //! A file that also exists elsewhere is not synced, so a power cut may truncate it.
 //! [`ContentStore::verify`] detects this. If the store holds the only copy, the file is synced

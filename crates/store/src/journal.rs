@@ -1,10 +1,9 @@
 //! A write-ahead journal. Records are appended in order, are durable when [`Journal::commit`]
 //! returns, and are replayed after a crash.
 //!
-//! A journal is a directory of segment files with framed records, each identified by a log sequence
-//! number (`Lsn`). A manifest names the valid segments. Each compaction writes a new set of
-//! segments, called a generation. Masters, foremen and the catalog use this format;
-//! `crates/store/README.md` specifies it byte by byte.
+//! A journal is a directory of segment files with framed records, each identified by an `Lsn`.
+//! Masters, foremen and the catalog use this format; `crates/store/README.md` specifies it byte by
+//! byte.
 //!
 //! Appended records collect in memory, and a commit writes them as one batch. If the write or the
 //! fsync fails, that file descriptor is never used again, and the next commit writes the batch to a

@@ -8,6 +8,23 @@
 //! no networking, and its threads never outlive the value or call that started them. All IO is
 //! blocking.
 //!
+//! # Terms
+//!
+//! `muster-proto` defines the shared terms.
+//!
+//! - An *object*, or *contents*, is a file in the content store, named by the digest of its bytes.
+//! - A *segment* is an append-only file. In the content store it holds many small objects, and in a
+//!   journal it holds records.
+//! - After verifying an object, the store *seals* it to avoid hashing it again: it puts a mark into
+//!   the file's metadata that any write invalidates. If a file cannot be sealed, the process
+//!   instead remembers the file's *stamp*, a snapshot of its metadata, and checks that for changes.
+//! - A file's digest is the root of a BLAKE3 hash tree over *chunks* of 1 KiB. Each stored leaf is
+//!   a *group* of 16 KiB, and each inner node is a *pair* of child hashes. The *proof* of a range
+//!   of groups consists of the pairs that connect these groups to the root.
+//! - A journal stores each record as a *frame*: a header and the payload. Each compaction writes a
+//!   new set of segments, a *generation*. The *manifest* names the current generation and its valid
+//!   segments.
+//!
 //! # Where to change what
 //!
 //! - Verifying received files: `content/writer.rs` and `content/verified_write.rs`.

@@ -1,4 +1,4 @@
-//! Reports to the parent which tasks are running and which are staging (fetching their inputs).
+//! Reports to the parent which tasks are running and which are staging.
 
 use std::collections::BTreeMap;
 

@@ -1,13 +1,12 @@
-//! The life of an attempt at a worker: staging (fetching its inputs), waiting for resources, and
-//! running.
+//! The life of an attempt at a worker: staging, waiting for resources, and running.
 //!
 //! An attempt goes through these methods. The crate documentation has a diagram of its stages.
 //!
 //! 1. `accept` takes it from the parent, and the `staging` module requests its inputs.
 //! 2. `add_input` counts the arriving inputs, and `finish_staging` lets the attempt wait for
 //!    resources.
-//! 3. `start_runs` gives it a slot (a share of the worker's resources), or queues it behind a short
-//!    attempt in a busy slot. `send_to_runner` hands it to the task runner as a new *run*.
+//! 3. `start_runs` gives it a slot, or queues it behind a short attempt in a busy slot.
+//!    `send_to_runner` hands it to the task runner as a new *run*.
 //! 4. `finish_run` frees the slot, and `finish_attempt` reports the result. Between the two, the
 //!    `held_results` module may hold the result back.
 //!
@@ -15,7 +14,7 @@
 //! `full_disk`), or is *recalled* from a slot's queue before it starts (see `slot_queue`).
 //!
 //! An attempt's inputs are pinned in the cache from step 1 until `end_attempt`. The exception is a
-//! *parked* attempt, which waits for disk space without holding its inputs.
+//! parked attempt.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -114,7 +113,7 @@ impl Worker {
             self.drop_attempt(key, out);
         }
         // The worker must have the task's required features, and enough of each counted resource
-        // (such as licences) for one run.
+        // for one run.
         let meets_requirements = suffice(&self.config.features, &template)
             && template.request().times_in_counted(&self.devices.counted) > 0;
         if !self.config.people.allow(&template) || !meets_requirements {
@@ -363,9 +362,8 @@ impl Worker {
         let abandoned = self.abandoned_in_place.remove(&run);
         let Some(key) = self.slots.remove(now, run) else {
             if let Some(AttemptEnd::Ran(run_result)) = end {
-                // A dropped attempt is reported in only one case: it ran in place (in the user's
-                // directory instead of a sandbox) while another attempt used the same directory.
-                // The task's files may then be corrupt.
+                // A dropped attempt is reported in only one case: it ran in place while another
+                // attempt used the same directory. The task's files may then be corrupt.
                 if let Some(attempt) = abandoned
                     && run_result.has_overlapped()
                 {

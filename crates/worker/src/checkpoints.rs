@@ -1,6 +1,5 @@
-//! Decides when a checkpointing attempt is stopped, and how it is then reported. To *vacate* an
-//! attempt is to stop it so that it can continue elsewhere. Its *grace time* is how long it gets to
-//! save its state.
+//! Decides when a checkpointing attempt is stopped, and how it is then reported. An attempt's
+//! *grace time* is how long it gets to save its state.
 
 use std::sync::Arc;
 
@@ -71,7 +70,6 @@ impl Worker {
         now: Time,
         attempt: &ActiveAttempt,
     ) -> Option<Box<CheckpointRun>> {
-        // The template holds the settings that the task was submitted with.
         let template = &attempt.template;
         if !template.checkpoint {
             return None;

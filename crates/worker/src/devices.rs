@@ -1,5 +1,4 @@
-//! Allocates a worker's CPUs, GPUs and counted resources (named quantities such as licences) to
-//! runs. A run is one execution of a task on this worker.
+//! Allocates a worker's CPUs, GPUs and counted resources to runs.
 
 use std::collections::BTreeMap;
 

@@ -3,8 +3,7 @@
 //!
 //! The worker retries locally with more free space: first after evicting unused cache files, then
 //! with fewer concurrent tasks, and finally alone. Only then does it return the attempt to the
-//! parent. An attempt that waits for space without holding its inputs is *parked*, and is listed in
-//! `admission`.
+//! parent. A parked attempt is listed in `admission`.
 //!
 //! An input can take up space twice: the original is in the cache, and a slot keeps its own *input
 //! copy* for later tasks.

@@ -1,6 +1,5 @@
 //! The worker's state machine. It accepts task attempts, stages (fetches) their inputs, runs as
-//! many as fit, and keeps each result until its parent has acknowledged it. The parent is a foreman
-//! or a master.
+//! many as fit, and keeps each result until its parent has acknowledged it.
 //!
 //! ```text
 //! assigned ──> Staging ─────────> Waiting ───────────> Running ──> (Held) ──> reported ──> acknowledged
@@ -15,10 +14,12 @@
 //!
 //! The state machine does no IO. Its driver has a task runner for processes, sandboxes and files,
 //! which carries out [`RunnerCommand`]s and answers with [`RunnerEvent`]s. An attempt that has been
-//! handed to the runner is called a *run*.
+//! handed to the runner is called a *run*, which is unrelated to `muster run`.
 //!
 //! A run occupies a *slot*, a share of the worker's resources. Short runs may be *queued* in a busy
-//! slot, where the runner starts them one after another without a further command.
+//! slot, where the runner starts them one after another without a further command. A *parked*
+//! attempt waits for disk space without holding its inputs. A disk has *stalled* if it has stopped
+//! responding. `muster-proto` defines the shared terms.
 //!
 //! # Where to change what
 //!

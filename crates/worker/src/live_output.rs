@@ -1,6 +1,5 @@
 //! Answers the parent's requests for the output that a running task has written so far. The task
-//! runner, which manages the worker's processes, does the reading. A *run* is an attempt that has
-//! been handed to the task runner.
+//! runner does the reading.
 
 use muster_proto::machine::Output;
 use muster_proto::wire::{OutputChunk, OutputUnavailable, ReadOutput, ReadOutputReply};

@@ -15,8 +15,7 @@ use crate::attempts::{AttemptStage, StopCause};
 use crate::{Effect, ParentLink, RunnerCommand, Worker};
 
 impl Worker {
-    /// Sets the parent's link, and sends the parent the worker's offer (its resources), results and
-    /// attempts.
+    /// Sets the parent's link, and sends the parent the worker's offer, results and attempts.
     pub(crate) fn connect_parent(
         &mut self,
         now: Time,
@@ -51,8 +50,7 @@ impl Worker {
         }
     }
 
-    /// Accepts the attempts in an `Assign` frame, and stores their templates (the settings that
-    /// several tasks share).
+    /// Accepts the attempts in an `Assign` frame, and stores their templates.
     pub(crate) fn accept_assignment(
         &mut self,
         now: Time,
@@ -84,9 +82,8 @@ impl Worker {
         self.drop_replaced_attempts(master, out);
     }
 
-    /// Records a master's epoch, a number that increases when the master restarts or a standby
-    /// takes over. Returns `false` if a higher epoch is already known, which means that the sender
-    /// is outdated.
+    /// Records a master's epoch. Returns `false` if a higher epoch is already known, which means
+    /// that the sender is outdated.
     fn note_epoch(&mut self, now: Time, master: MasterId, epoch: Epoch) -> bool {
         // `latest` is `(highest epoch, when it was first seen)`.
         let latest = self.epochs.or_insert_with(master, || (epoch, now));
@@ -135,9 +132,8 @@ impl Worker {
 
     /// Cancels attempts, whether they are waiting, running or already finished.
     ///
-    /// A finished attempt's result is dropped, unless the attempt *overlapped*, that is, shared its
-    /// directory with another running attempt. The parent needs that result to learn that the
-    /// task's files may be corrupt.
+    /// A finished attempt's result is dropped, unless the attempt overlapped. The parent needs that
+    /// result to learn that the task's files may be corrupt.
     pub(crate) fn cancel_attempts(&mut self, cancel: &Cancel, out: &mut Vec<Effect>) {
         for (task, attempt_no) in &cancel.attempts {
             let id = AttemptId::new(cancel.master, *task, *attempt_no);

@@ -1,5 +1,4 @@
-//! The messages between a worker's state machine and its task runner. The runner is the part of the
-//! driver that manages processes, sandboxes and files.
+//! The messages between a worker's state machine and its task runner.
 
 use muster_proto::outcome::AttemptEnd;
 use std::sync::Arc;
@@ -9,9 +8,6 @@ use muster_proto::wire::{OutputChunk, OutputSource, OutputUnavailable};
 use muster_proto::{AttemptId, Digest, LinkId, Resources, Span, Time};
 
 /// Identifies a run. Unique within the process.
-///
-/// In this crate, "run" means an attempt that the task runner holds, not an invocation of
-/// `muster run`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RunId(pub u64);
 

@@ -1,11 +1,9 @@
-//! Tracks runs: the attempts that were handed to the task runner. Each run either occupies a slot
-//! or is queued behind another run.
+//! Tracks runs. Each run either occupies a slot or is queued behind another run.
 //!
-//! A slot is the share of the worker's resources that an attempt occupies. Starting the next
-//! attempt in a slot takes a round trip to the task runner, so very short attempts would leave the
-//! slot idle much of the time. Short attempts are therefore *queued*: they are handed over early,
-//! and start one after another in the same slot without a further command. A queued attempt that
-//! does not start soon is recalled, so that a long attempt cannot block it.
+//! Starting the next attempt in a slot takes a round trip to the task runner, so very short
+//! attempts would leave the slot idle much of the time. Short attempts are therefore *queued*: they
+//! are handed over early, and start one after another in the same slot without a further command. A
+//! queued attempt that does not start soon is recalled, so that a long attempt cannot block it.
 //! `docs/decisions/0004-queued-runs.md` has the measurements.
 
 use std::collections::{BTreeSet, VecDeque};

@@ -1,5 +1,4 @@
-//! Staging: fetching an attempt's inputs. While the disk is full, an attempt is *parked* instead,
-//! which means that it waits without holding any inputs.
+//! Staging: fetching an attempt's inputs. While the disk is full, an attempt is parked instead.
 //!
 //! Usually a new attempt requests its inputs immediately, so that they arrive while other attempts
 //! run. On a full disk, attempts that each hold part of their inputs would deadlock.

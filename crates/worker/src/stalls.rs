@@ -1,5 +1,4 @@
-//! Keeps new work away from a worker whose disk has stalled (stopped responding). Running tasks
-//! keep their leases.
+//! Keeps new work away from a worker whose disk has stalled. Running tasks keep their leases.
 
 use muster_proto::Time;
 use muster_proto::limits::STALLED_DISKS_MAX;

@@ -1,6 +1,5 @@
 //! Stores which process of a master is the primary.
 //!
-//! A master can run as two processes: the primary, and a standby that mirrors it and can take over.
 //! The master's *primary record* names the primary and says whether the standby is in sync. The
 //! record remains after the lease on the project's name has expired.
 //!
@@ -42,7 +41,7 @@ impl Directory {
     }
 
     /// Returns whether the process of `master` that runs in `epoch` has been superseded by a newer
-    /// primary. The epoch is a counter that grows when a master restarts or its standby takes over.
+    /// primary.
     pub(super) fn has_later_primary(&self, master: MasterId, epoch: Epoch) -> bool {
         self.primary_of(master).is_some_and(|record| record.epoch > epoch)
     }

@@ -1,6 +1,5 @@
-//! Encodes and decodes snapshots of the catalog's directory, its replicated key-value state. A
-//! snapshot starts with a checksum, so that corruption is detected (C5 in
-//! `docs/reference/guarantees.md`).
+//! Encodes and decodes snapshots of the catalog's directory. A snapshot starts with a checksum, so
+//! that corruption is detected (C5 in `docs/reference/guarantees.md`).
 //!
 //! Also has `Directory::check`, which asserts that the directory's derived data is consistent.
 

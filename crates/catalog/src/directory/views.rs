@@ -1,5 +1,5 @@
-//! Read-only queries of the directory, the catalog's key-value store: single items, paginated
-//! listings, and the changes since a revision.
+//! Read-only queries of the directory: single items, paginated listings, and the changes since a
+//! revision.
 //!
 //! The argument `age` is copied into the page. It tells the client how stale the page may be.
 

@@ -1,8 +1,7 @@
-//! Tests for `Directory`, the catalog's replicated state, with scripted and random commands. A
-//! prefix such as `c10_` names a guarantee in `docs/reference/guarantees.md`.
+//! Tests for `Directory` with scripted and random commands.
 //!
 //! The `version` in a reply is that of the affected item. It starts at 1, and 0 means that the item
-//! does not exist. The *revision* counts the changes to the whole directory.
+//! does not exist.
 
 use std::collections::BTreeMap;
 
@@ -370,7 +369,7 @@ fn only_the_owner_can_replace_the_project_that_claims_a_name() {
     }
 }
 
-/// Records the epoch of a master's active process (the primary), and the id of its standby.
+/// Records the epoch of a master's primary, and the id of its standby.
 fn set_primary(
     master_id: u64,
     epoch: u32,

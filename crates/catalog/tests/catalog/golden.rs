@@ -133,8 +133,7 @@ fn proposals(command_version: u16) -> Vec<u8> {
         .collect()
 }
 
-/// Returns a `Directory` (the catalog's replicated state) with sessions and with one item of each
-/// kind that clients create.
+/// Returns a `Directory` with sessions and with one item of each kind that clients create.
 fn directory() -> Directory {
     let mut directory = Directory::default();
     for (number, (requester, command)) in registrations().into_iter().enumerate() {

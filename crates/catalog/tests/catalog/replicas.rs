@@ -1,5 +1,5 @@
 //! Scripted tests of simulated replicas: elections, reads, deadlines, leases, membership and
-//! restarts. A prefix such as `c3_` names a guarantee in `docs/reference/guarantees.md`.
+//! restarts.
 //!
 //! Times are in microseconds. `kill_process(host, downtime)` kills a replica and restarts it after
 //! `downtime`. `CatalogMutant::None` selects the correct catalog, without an injected bug.

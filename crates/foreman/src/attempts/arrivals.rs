@@ -1,6 +1,5 @@
-//! Tracks arriving results: a child has reported them, but they are not yet in the spool, the
-//! foreman's durable store of results. A result is complete once all its files are downloaded.
-//! Complete results are spooled in batches.
+//! Tracks arriving results. A result is complete once all its files are downloaded. Complete
+//! results are spooled in batches.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,8 +2,7 @@
 //! much capacity is free. Parents use them to move tasks between sites, so that no task waits while
 //! a suitable slot is idle elsewhere (guarantee S1).
 //!
-//! Free capacity is reported as *shapes*. A shape is an amount of free resources and the number of
-//! workers that have it, for example "3 workers with 4 free cores each".
+//! Free capacity is reported as shapes.
 
 use std::collections::BTreeMap;
 
@@ -119,7 +118,7 @@ impl SiteLeases {
     }
 }
 
-/// Returns the parked tasks, which are waiting for disk space, sorted.
+/// Returns the parked tasks, sorted.
 fn parked_tasks(leases: &SiteLeases) -> Vec<TaskKey> {
     if leases.admission.first().is_none() {
         return Vec::new();

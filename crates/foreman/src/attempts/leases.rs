@@ -1,10 +1,9 @@
-//! The site's lease table, the stages of a lease, and the transitions between them. A lease is the
-//! right to run one attempt of a task. A parent (a master or another foreman) grants the lease, and
-//! this foreman passes it on to a child.
+//! The site's lease table, the stages of a lease, and the transitions between them. A parent grants
+//! the lease, and this foreman passes it on to a child.
 //!
 //! Normally the parent sends the task's definition with the lease. The foreman fetches the inputs,
 //! pins them in its cache, and queues the task for a child. The lease ends when the result is in
-//! the *spool*, the foreman's durable store of results.
+//! the spool.
 //!
 //! A restarted foreman has lost its leases, but its children may still be running the attempts. It
 //! *adopts* these attempts: it recreates their leases from what the children report, without the
@@ -45,8 +44,7 @@ pub(crate) struct SiteLeases {
     pub successors: Successors,
     pub sched: Scheduler,
     pub arrivals: SiteArrivals,
-    /// The scheduler groups tasks with the same requirements into a *class*. This is the class of
-    /// each template (the options that many tasks share) that a lease has used.
+    /// The class of each template that a lease has used.
     pub(super) classes: BTreeMap<(MasterId, TemplateId), ClassId>,
     /// For each task that did not fit on a child's disk, a lower bound on the bytes that it needs.
     pub min_disk_bytes: BTreeMap<TaskKey, u64>,
@@ -176,7 +174,7 @@ impl Lease {
         }
     }
 
-    /// Returns whether this is a *lease ahead*: one granted before the task's predecessors ended.
+    /// Returns whether this is a lease ahead.
     pub fn is_ahead(&self) -> bool {
         let lease_ahead = self.assigned().and_then(|task| task.body.lease_ahead());
         lease_ahead.is_some_and(|ahead| ahead.attempt_no == self.attempt_no)
@@ -192,7 +190,7 @@ impl Lease {
         }
     }
 
-    /// Describes this lease for the inventory, which tells a parent what the site still holds.
+    /// Describes this lease for the inventory.
     pub fn to_held(&self, now: Time, key: TaskKey) -> HeldAttempt {
         HeldAttempt {
             attempt: AttemptId { key, attempt_no: self.attempt_no },
@@ -211,9 +209,8 @@ impl Lease {
         Span(self.run_time(now).0.saturating_sub(saved))
     }
 
-    /// Returns whether the task may be *paced*, that is, submitted with a minimum interval between
-    /// starts (`--delay`). The master waits for a start report of each paced task. An adopted lease
-    /// counts as paced, because its options are unknown.
+    /// Returns whether the task may be paced. The master waits for a start report of each paced
+    /// task. An adopted lease counts as paced, because its options are unknown.
     pub fn is_paced(&self) -> bool {
         self.assigned().is_none_or(|task| task.template.start_interval.is_some())
     }
@@ -504,7 +501,7 @@ impl SiteLeases {
         }
     }
 
-    /// Ends a task's speculative run (a second copy of a slow attempt), if there is one.
+    /// Ends a task's speculative run, if there is one.
     pub fn end_speculative_run(&mut self, links: &mut SiteLinks, key: TaskKey) {
         if let Some(child) = self.sched.end_speculative_copy(key) {
             self.cancel_at(links, child, key);

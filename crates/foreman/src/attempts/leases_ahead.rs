@@ -1,10 +1,9 @@
 //! Leases ahead: tasks that are leased to the site before their predecessors have finished. They
 //! let the site continue a chain of tasks without the master (guarantee F8).
 //!
-//! For example, task B reads the output of task A. A is the *predecessor* and B the *successor*.
-//! The master leases both tasks to the site at once. B starts when A has succeeded here and A's
-//! result is in the spool, the foreman's durable store. A's outputs then become inputs of B, called
-//! *made inputs*. If A was assigned to a child foreman, B may be *forwarded* to wait there.
+//! For example, task B reads the output of task A. The master leases both tasks to the site at
+//! once. B starts when A has succeeded here and A's result is in the spool. A's outputs then become
+//! inputs of B. If A was assigned to a child foreman, B may be *forwarded* to wait there.
 //!
 //! If A does not succeed here, B is *orphaned* and goes back to the parent, so B never waits for a
 //! task that has left the site. If B runs, the master decides whether to accept B's result.
@@ -30,8 +29,8 @@ pub(crate) struct Successors {
     /// `(predecessor, successor)` pairs. Both tasks belong to the same master.
     waiting: BTreeSet<(TaskKey, TaskId)>,
     /// For each predecessor whose result is spooled, the successors that have used the result. If a
-    /// parent recalls (asks back) a task that has already finished, the foreman recalls these
-    /// successors instead.
+    /// parent recalls a task that has already finished, the foreman recalls these successors
+    /// instead.
     successors_by_result: BTreeMap<TaskKey, Vec<AttemptId>>,
     /// Attempts that still wait for a predecessor whose lease has ended.
     orphaned: Vec<AttemptId>,

@@ -1,7 +1,6 @@
 //! Preserves the progress of long-running attempts, in two situations.
 //!
-//! An attempt that must move to another host is *vacated*: it gets a chance to save a checkpoint
-//! before it is stopped.
+//! An attempt that must move to another host is vacated.
 //!
 //! When a child disconnects, the foreman eventually gives up the child's attempts. If the child
 //! reconnects and is still running one, the foreman *adopts* that attempt by creating a lease for

@@ -1,6 +1,5 @@
 //! Handles attempts that end without a result. The foreman either retries such an attempt on
-//! another child (a worker or nested foreman), or gives the lease back to the parent that assigned
-//! the task.
+//! another child, or gives the lease back to the parent that assigned the task.
 
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::{AttemptId, LinkId, TaskKey};
@@ -46,8 +45,8 @@ pub(crate) fn retry_or_return(
         leases.counts.add_loss(loss);
         return;
     }
-    // A *paced* task was submitted with `--delay`. Once it may have started, it is not retried
-    // here, because only the master may schedule another start.
+    // Once a paced task may have started, it is not retried here, because only the master may
+    // schedule another start.
     let is_paced = leases.by_task.get(&key).is_some_and(Lease::is_paced);
     let should_retry_here = match loss {
         // This child refuses the task. Exclude it, and check later whether any child is left that

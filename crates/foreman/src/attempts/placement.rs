@@ -1,6 +1,5 @@
 //! Assigns the site's ready tasks to children, and tells parents which attempts have started. A
-//! master needs start reports, for example, for *paced* tasks, which were submitted with a minimum
-//! interval between starts.
+//! master needs start reports, for example, for paced tasks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -111,15 +110,13 @@ pub(crate) fn assign(
         let lease = by_task.get(&TaskKey { master, task })?;
         Some(Arc::clone(&lease.assigned()?.template))
     };
-    // The assignment is held back until the journal is durable up to this log sequence number
-    // (LSN).
+    // The assignment is held back until the journal is durable up to this LSN.
     let gate_lsn = journal.assign_after();
     links.children.assign(child, assignment, template_of, gate_lsn, out);
 }
 
-/// Journals the child as a lessee (a child that may hold leases) before its first task is sent.
-/// Leases are kept only in memory, so this is how a restarted foreman knows which children may
-/// still be running tasks.
+/// Journals the child as a lessee before its first task is sent. Leases are kept only in memory, so
+/// this is how a restarted foreman knows which children may still be running tasks.
 fn record_lessee(
     children: &ChildRegistry,
     journal: &mut SpoolJournal,

@@ -1,6 +1,6 @@
 //! Recalls: requests to give back tasks that have not started, so that they can run elsewhere. The
-//! foreman recalls tasks from a child (a worker or a lower foreman) when another child has free
-//! slots. It also answers recalls from its parents (masters or higher foremen).
+//! foreman recalls tasks from a child when another child has free slots. It also answers recalls
+//! from its parents.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -106,7 +106,7 @@ impl PendingRecalls {
                     leases.end_as_lost(cache, links, key, Loss::Evicted);
                 }
                 // Only the worker knows which of its tasks have started. So recall all tasks with
-                // the same requirements (class) that may still be waiting there.
+                // the same class that may still be waiting there.
                 Some(child) if !worker_placements.contains(&Placement { key, child }) => {
                     worker_placements.extend(leases.sched.recall_unstarted_of_class(key));
                 }
@@ -130,8 +130,7 @@ impl PendingRecalls {
         key: TaskKey,
         loss: Loss,
     ) -> bool {
-        // Do not requeue a paced task (submitted with `--delay`), because only the master may
-        // schedule its start.
+        // Do not requeue a paced task, because only the master may schedule its start.
         let may_place = leases.may_place_again(policy, key) && !leases.by_task[&key].is_paced();
 
         let is_returned = may_place && self.timer.is_returned(child, key, loss, &leases.sched);

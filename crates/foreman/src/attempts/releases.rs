@@ -1,5 +1,5 @@
 //! Handles a parent's `Ack`, `Cancel`, `Stop` and `Revise` frames, by ending leases and dropping
-//! results from the spool, the foreman's durable store of results.
+//! results from the spool.
 
 use std::collections::BTreeSet;
 
@@ -40,8 +40,8 @@ pub(crate) fn release_acknowledged(
 
 /// Cancels attempts, including finished attempts whose results are being downloaded or are spooled.
 ///
-/// A result is kept if its attempt *overlapped*, that is, ran in the same directory at the same
-/// time as another attempt. The master must learn that the task's files may be corrupt.
+/// A result is kept if its attempt overlapped. The master must learn that the task's files may be
+/// corrupt.
 pub(crate) fn cancel_attempts(
     leases: &mut SiteLeases,
     cache: &mut Cache,

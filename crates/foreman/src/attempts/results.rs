@@ -1,10 +1,9 @@
-//! Handles the reports in which children (workers and nested foremen) announce finished or lost
-//! attempts.
+//! Handles the reports in which children announce finished or lost attempts.
 //!
 //! A result takes these steps:
 //!
 //! 1. `start_result_download` starts to fetch its files. Meanwhile, the result is *arriving*.
-//! 2. `spool_complete` writes it to the *spool*, the foreman's durable store of results.
+//! 2. `spool_complete` writes it to the spool.
 //! 3. The foreman acknowledges the result to the child and reports it to the parent.
 //!
 //! Results are spooled in batches. If one frame has enough reports to fill a batch, its results
@@ -293,9 +292,9 @@ impl Foreman {
             }
             let run_result = result.ran;
             let distinct_files: BTreeSet<FileRef> = run_result.files().collect();
-            // Move the cache pins, which prevent eviction, from the download to the spool. They
-            // count differently: if two outputs have the same content, the download holds one pin
-            // on that file, and the spool needs two.
+            // Move the cache pins from the download to the spool. They count differently: if two
+            // outputs have the same content, the download holds one pin on that file, and the spool
+            // needs two.
             run_result.files().for_each(|file| cache.insert_pinned(file));
             distinct_files.iter().for_each(|file| cache.unpin(file.digest));
             links.outbox.acknowledge(result.link, attempt);

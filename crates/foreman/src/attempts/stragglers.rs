@@ -1,5 +1,4 @@
-//! Handles stragglers, attempts that take much longer than similar ones. A straggler is either
-//! aborted or given a speculative run: a second copy on another child, and the first result wins.
+//! Handles stragglers. A straggler is either aborted or given a speculative run.
 //!
 //! The master may limit how many tasks run at once, or how often they start. A speculative run of
 //! a task with such a limit needs a permit from the master.

@@ -1,8 +1,6 @@
-//! The events in a foreman's journal. Replaying them rebuilds the spool, the foreman's durable
-//! state.
+//! The events in a foreman's journal. Replaying them rebuilds the spool.
 //!
-//! A record is `kind u8 | schema u8 | payload in postcard`, as in a master's journal. `kind`
-//! identifies the variant of `SpoolEvent`, and `schema` is the version of the payload's format.
+//! A record is `kind u8 | schema u8 | payload in postcard`, as in a master's journal.
 
 use std::sync::Arc;
 
@@ -34,13 +32,11 @@ pub enum SpoolEvent {
     Kept(MasterId, Vec<FileRef>),
     /// These files are no longer kept for this master.
     Freed(MasterId, Vec<Digest>),
-    /// A master has connected. Records its epoch, which increases each time the master restarts,
-    /// and the random number that identifies its process.
+    /// A master has connected. Records its epoch and the random number that identifies its process.
     Process(MasterId, Epoch, u64),
     /// Records which project a master belongs to.
     Project(ProjectInfo),
-    /// A change to a master's reserve: the tasks that the site may start while that master is
-    /// unreachable.
+    /// A change to a master's reserve.
     Reserve(MasterId, ReserveEvent),
     /// New or changed rows in the usage ledger.
     Used(Vec<muster_proto::usage::UsageRow>),

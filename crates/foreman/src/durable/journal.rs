@@ -1,5 +1,5 @@
-//! Pairs the spool, the foreman's durable state, with its journal position. Every change to the
-//! spool goes through this wrapper, so that it is also journaled.
+//! Pairs the spool with its journal position. Every change to the spool goes through this wrapper,
+//! so that it is also journaled.
 
 use muster_proto::Lsn;
 use muster_proto::machine::Output;
@@ -40,7 +40,7 @@ impl SpoolJournal {
         self.position.hold_assignments();
     }
 
-    /// Returns the log sequence number (LSN) of the last record.
+    /// Returns the LSN of the last record.
     pub fn last(&self) -> Lsn {
         self.position.last()
     }

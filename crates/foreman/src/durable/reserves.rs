@@ -1,5 +1,4 @@
-//! The durable state of reserves. A *reserve* is a set of waiting tasks that the site may start
-//! while their master is unreachable.
+//! The durable state of reserves.
 //!
 //! If a worker is lost during that time, the site cannot give the task a new attempt number,
 //! because only the master issues those numbers. The site starts the same attempt again instead,

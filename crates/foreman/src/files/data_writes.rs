@@ -1,9 +1,9 @@
 //! Handles requests to write task outputs to the storage of this site or of a child site.
 //!
-//! A request comes from a parent. For this site's storage, the driver (the foreman's IO layer)
-//! writes the file. Otherwise the request is forwarded to a child foreman, which fetches the file.
-//! Either way, the file stays pinned in the cache until the request is answered. Requests are not
-//! journaled, because the master retries any that go unanswered.
+//! A request comes from a parent. For this site's storage, the driver writes the file. Otherwise
+//! the request is forwarded to a child foreman, which fetches the file. Either way, the file stays
+//! pinned in the cache until the request is answered. Requests are not journaled, because the
+//! master retries any that go unanswered.
 //!
 //! A frame's `ask` field is its request number. The foreman replaces the parent's number with a
 //! local number, and restores the parent's number in the answer.
@@ -68,8 +68,8 @@ impl SiteWrites {
         let peer = links.parents.peer_at(parent)?;
         let parent_number = frame.ask;
         let person = frame.person.as_deref();
-        // If the parent is a master, the name in its certificate is the project. The spool (the
-        // foreman's durable state) may not know a master that has not sent a task yet.
+        // If the parent is a master, the name in its certificate is the project. The spool may not
+        // know a master that has not sent a task yet.
         let project = match project_of(spool, frame.master) {
             Some(project) if peer.role != muster_proto::Role::Master => project,
             Some(_) | None => &peer.name,

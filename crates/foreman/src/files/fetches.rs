@@ -129,8 +129,8 @@ impl Foreman {
                     }
                 }
                 // A parent may also have asked for this file from a child site's storage. Pin the
-                // file (protect it from eviction) only while answering such requests, so that the
-                // cache can evict it afterwards if nothing needs it.
+                // file only while answering such requests, so that the cache can evict it
+                // afterwards if nothing needs it.
                 cache.insert_pinned(file);
                 self.data_requests.finish_fetch(cache, journal, link, digest, Ok(file), out);
                 cache.unpin(digest);

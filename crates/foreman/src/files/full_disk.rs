@@ -1,16 +1,14 @@
 //! Keeps a site working when the foreman's disk is full, as long as each task's own files fit
 //! (guarantee X11).
 //!
-//! The disk holds the inputs of *leases*, the tasks that parents have assigned to the site. It also
-//! holds results on their way from children to parents. A lease *pins* its inputs, which protects
-//! them from eviction.
+//! The disk holds the inputs of leases. It also holds results on their way from children to
+//! parents. A lease pins its inputs.
 //!
 //! The foreman frees space in steps, each more costly than the one before:
 //!
 //! 1. When a fetch finds the disk full, unused files and the inputs of finished tasks are evicted.
-//!    Leases that wait for other tasks go back to their parents. New leases are *parked*: their
-//!    inputs are not fetched until there is space. Masters move outputs kept at the site to their
-//!    own stores.
+//!    Leases that wait for other tasks go back to their parents. New leases are parked. Masters
+//!    move outputs kept at the site to their own stores.
 //! 2. If results still cannot be downloaded from children, and no upload to a parent is about to
 //!    free space, all leases unpin their inputs so that the cache can evict them. The parents still
 //!    have these inputs. Results are then downloaded one at a time.

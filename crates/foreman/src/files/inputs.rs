@@ -1,5 +1,5 @@
 //! Handles the start, completion or failure of an input file's download, by updating the leases
-//! that wait for the file. A lease is a task that a parent has assigned to this site.
+//! that wait for the file.
 //!
 //! A file can be *streamed*: passed on to children while the foreman is still downloading it. A
 //! task may therefore be assigned to a child before its inputs are complete.
@@ -117,8 +117,8 @@ pub(crate) fn fail_input(
     };
     let attempt_no = lease.attempt_no;
     let name = task.input_name(digest);
-    // A missing file fails the task, unless the task was leased *ahead*, before the tasks that it
-    // depends on had finished. The master may simply not have received their outputs yet.
+    // A missing file fails the task, unless the task was leased ahead. The master may simply not
+    // have received its predecessors' outputs yet.
     let is_permanent = result == FetchResult::Absent && !lease.is_ahead();
     leases.sched.forget(key);
     match name {

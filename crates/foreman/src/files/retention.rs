@@ -1,5 +1,4 @@
-//! Retention of site outputs: files that stay in the foreman's store instead of being uploaded to
-//! the master. They are protected from eviction until their master frees them.
+//! Retention of site outputs. They are protected from eviction until their master frees them.
 
 use std::collections::BTreeMap;
 

@@ -2,8 +2,8 @@
 //! the master. A parent sends `FindData` and gets `FoundData`, with the same request number in the
 //! `ask` field. A request for a child site's data is forwarded to that site.
 //!
-//! Also defines `ForemanInput`, through which the driver (the IO layer) passes lookup results and
-//! other local events to the foreman.
+//! Also defines `ForemanInput`, through which the driver passes lookup results and other local
+//! events to the foreman.
 
 use std::collections::BTreeMap;
 
@@ -29,8 +29,8 @@ pub enum ForemanInput {
     Found(DataRequest, Result<FileRef, DataUnavailable>),
     /// The answer to a [`WriteRequest`](crate::WriteRequest).
     Written(muster_proto::wire::DataWritten),
-    /// A report from the worker pools (batch jobs or ssh hosts) that this process manages. The
-    /// foreman replies with a [`SiteAnswer`](crate::SiteAnswer).
+    /// A report from the worker pools that this process manages. The foreman replies with a
+    /// [`SiteAnswer`](crate::SiteAnswer).
     OwnPools {
         /// The current state of each pool.
         pools: muster_proto::wire::Pools,

@@ -1,8 +1,7 @@
-//! Staging: fetching the inputs of a lease (a task assigned to this site) into the site's cache.
+//! Staging: fetching the inputs of a lease into the site's cache.
 //!
 //! Once the disk has been full, `leases.admission` limits the total size of the requested inputs. A
-//! new lease is then *parked*: it waits without requesting its inputs, until they fit within the
-//! limit and the lease is *admitted*.
+//! new lease is then parked until its inputs fit within the limit and the lease is *admitted*.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,7 @@
-//! Handles the foreman's children (workers and other foremen): connections, disconnections, offers
-//! and inventories.
+//! Handles the foreman's children: connections, disconnections, offers and inventories.
 //!
-//! An *offer* lists a child's resources. An *inventory* lists the attempts that the child holds,
-//! and is sent after each reconnect. If the foreman has no lease for a listed attempt, it either
-//! cancels the attempt or *adopts* it by creating a lease.
+//! If the foreman has no lease for an attempt in an inventory, it either cancels the attempt or
+//! adopts it by creating a lease.
 
 use muster_proto::machine::Output;
 use muster_proto::outcome::Loss;
@@ -123,8 +121,8 @@ impl Foreman {
         for key in missing {
             losses::give_up_held(leases, cache, links, key, child, Loss::Forgotten);
         }
-        // Stop waiting for this child once its inventory is `settled`, that is, final. A child
-        // foreman sends an unsettled inventory while it still waits for its own children.
+        // Stop waiting for this child once its inventory is `settled`. A child foreman sends an
+        // unsettled inventory while it still waits for its own children.
         if inventory.settled
             && let (Some(awaited), Some(peer)) =
                 (self.awaited_inventories.as_mut(), links.children.peer_of(child))

@@ -1,6 +1,5 @@
 //! Decides which master process to serve when several run from copies of the same state, for
-//! example after a restore from a backup. Each process has an *epoch*, a number that a master
-//! increases when it restarts.
+//! example after a restore from a backup.
 //!
 //! The *known process* of a master is the last one that this foreman accepted. A new process
 //! replaces it only if the new process has a higher epoch.
@@ -15,8 +14,8 @@ use muster_sched::send_now;
 use crate::durable::journal::SpoolJournal;
 use crate::{Effect, Spool, SpoolEvent};
 
-/// The in-memory state for choosing between copies of a master. The known process of each master
-/// is recorded in the `Spool`, the foreman's durable state.
+/// The in-memory state for choosing between copies of a master. The known process of each master is
+/// recorded in the `Spool`.
 #[derive(Debug)]
 pub(crate) struct MasterCopies {
     /// The foreman's start time.
@@ -82,10 +81,9 @@ impl MasterCopies {
         self.known_since.insert(announced.master, now);
         journal
             .record(SpoolEvent::Process(announced.master, announced.epoch, announced.process), out);
-        // A reserve is a set of tasks that the site may start without the master. If there is one,
-        // send no assignments until the new epoch is durable. Otherwise a worker could get a task
-        // with epoch 5, the foreman could crash and recover with epoch 4, and the worker would
-        // reject the reserve's tasks as stale.
+        // If there is a reserve, send no assignments until the new epoch is durable. Otherwise a
+        // worker could get a task with epoch 5, the foreman could crash and recover with epoch 4,
+        // and the worker would reject the reserve's tasks as stale.
         if journal.spool().reserves.by_master.contains_key(&announced.master) {
             journal.hold_assignments();
         }

@@ -1,8 +1,8 @@
 //! What the site knows about each master:
 //!
-//! - its *epoch*, a number that increases when the master restarts;
-//! - its *templates*, the settings that many tasks share;
-//! - its *drains*, the periods in which a host or site must not get the master's tasks.
+//! - its epoch;
+//! - its templates;
+//! - its drains.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,10 +1,7 @@
 //! Sums the children's resource offers into the offer that the foreman makes to its parents.
 //!
-//! An offer counts the workers of each *shape*, which is the resources of one worker: for example,
-//! 10 workers with 4 cores and 2 workers with 64 cores.
-//!
-//! A child is left out of the sum while it is disconnected, or *quarantined* after repeated
-//! failures. A *stalled* child, whose disk does not respond, is left out once it holds no leases.
+//! A child is left out of the sum while it is disconnected, or quarantined. A *stalled* child,
+//! whose disk does not respond, is left out once it holds no leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +30,7 @@ pub(crate) struct ChildOffers {
     has_changed: bool,
     /// Whether the last offer to parents reported a full disk.
     is_disk_full: bool,
-    /// The site's request for a reserve: tasks that it may start while a master is unreachable.
+    /// The site's request for a reserve.
     reserve: Option<ReserveOffer>,
     /// The connected children whose disks have stalled.
     stalled_children: BTreeSet<ChildId>,
@@ -47,7 +44,7 @@ struct ChildOffer {
     shapes: Vec<(Resources, u32)>,
     processor_level: u8,
     capabilities: Capabilities,
-    /// The workers that have features, which are labels that a task can require.
+    /// The workers that have features.
     featured: Vec<FeaturedWorker>,
     /// The kinds of worker that have user-defined resources, each with its number of workers.
     counted: Vec<(CountedWorker, u32)>,

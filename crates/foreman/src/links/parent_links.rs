@@ -1,7 +1,7 @@
 //! The connected parents, and the link over which each master is reached.
 //!
-//! This file also sends the site's *offer* (its available resources) and tracks *refusals*. After
-//! the site refuses a task, the parent sends no similar tasks until it receives another offer.
+//! This file also sends the site's offer and tracks *refusals*. After the site refuses a task, the
+//! parent sends no similar tasks until it receives another offer.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use muster_sched::send_after;
 
 use crate::Effect;
 
-/// The links to parents. A parent is a master, or a foreman that relays the tasks of masters.
+/// The links to parents.
 #[derive(Debug, Default)]
 pub(crate) struct ParentLinks {
     /// The latest link of each connected parent.
@@ -23,8 +23,7 @@ pub(crate) struct ParentLinks {
     link_by_master: BTreeMap<MasterId, LinkId>,
     /// Whether a parent's copy of the site's offer may be outdated.
     needs_offer_update: bool,
-    /// Whether a parent's view of the site's pools may be outdated. A pool starts workers as batch
-    /// jobs or over ssh.
+    /// Whether a parent's view of the site's pools may be outdated.
     needs_pool_update: bool,
     /// The journal record that must be durable before the latest refusal is sent. Later offers wait
     /// for the same record, so that they arrive after the refusal. If an offer arrived first, the

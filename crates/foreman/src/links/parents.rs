@@ -1,11 +1,10 @@
-//! Handles the foreman's parents (masters and other foremen): accepts their assignments, and
-//! resends the site's results and leases after a reconnect.
+//! Handles the foreman's parents: accepts their assignments, and resends the site's results and
+//! leases after a reconnect.
 //!
 //! Each master is *routed* through one parent: the master itself, or a foreman in between. The
-//! routes and the unacknowledged results are kept in the *spool*, the foreman's durable state.
+//! routes and the unacknowledged results are kept in the spool.
 //!
-//! While a master is unreachable, the site may start tasks from that master's *reserve*, a set of
-//! tasks that it holds for this purpose.
+//! While a master is unreachable, the site may start tasks from that master's reserve.
 
 use muster_proto::limits::TEMPLATES_PER_MASTER_MAX;
 use muster_proto::machine::{Gate, Output};
@@ -46,8 +45,8 @@ impl Foreman {
             &self.offers,
             self.journal.spool(),
         );
-        // Send the offer (the site's resources) before the results, because the parent needs it to
-        // decide how to retry failed tasks.
+        // Send the offer before the results, because the parent needs it to decide how to retry
+        // failed tasks.
         self.send_offer(out);
         send_results(&self.journal, link, &peer, out);
         retention::send_retained(&self.links.parents, &self.journal, link, &peer, out);
@@ -93,8 +92,7 @@ impl Foreman {
         muster_sched::send_inventory(link, held, settled, Gate::Durable(self.journal.last()), out);
     }
 
-    /// Accepts the leases in an `Assign` frame, and their templates (the settings that many tasks
-    /// share).
+    /// Accepts the leases in an `Assign` frame, and their templates.
     pub(crate) fn accept_assignment(
         &mut self,
         now: Time,

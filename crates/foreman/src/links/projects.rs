@@ -1,5 +1,5 @@
 //! Tracks the projects whose tasks reach this site, directly or through another foreman. Each
-//! project has one master, and is recorded in the spool (the foreman's durable state).
+//! project has one master, and is recorded in the spool.
 //!
 //! If an owner recreates a project under the same name, the site may still hold tasks of the old
 //! project. The old project is then marked as *replaced*, and its tasks run only while no other

@@ -1,7 +1,6 @@
 //! Groups the foreman's peers with the outbox that batches messages to them.
 //!
-//! Foremen can be nested, so a parent is a master or another foreman, and a child is a worker or
-//! another foreman. Each master is reached through the link to a parent.
+//! Each master is reached through the link to a parent.
 
 use std::collections::{BTreeMap, BTreeSet};
 

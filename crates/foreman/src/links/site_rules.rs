@@ -143,8 +143,8 @@ impl SitePolicy {
         }
     }
 
-    /// Returns whether the site serves the tasks of `template` (the options that a group of tasks
-    /// shares): the rules must allow both their project and their submitter.
+    /// Returns whether the site serves the tasks of `template`: the rules must allow both their
+    /// project and their submitter.
     pub fn serves(&self, spool: &Spool, master: MasterId, template: &Template) -> bool {
         self.permits(spool, master, Access::Run(template.submitter.as_deref()))
     }

@@ -1,9 +1,8 @@
 //! Activates and deactivates reserves, which keep a site busy while a master is disconnected.
 //!
-//! A reserve is a set of waiting tasks ("entries") that the master has sent in advance. When the
-//! link is lost, the foreman activates the reserve: it turns the entries into leases, as if the
-//! master had assigned them. When the master reconnects, the foreman deactivates the reserve, which
-//! ends the leases that are still waiting.
+//! When the link is lost, the foreman activates the reserve: it turns the entries into leases, as
+//! if the master had assigned them. When the master reconnects, the foreman deactivates the
+//! reserve, which ends the leases that are still waiting.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,7 +71,6 @@ impl Foreman {
         // reconnect and workers may still be running these tasks.
         self.reserves.schedule_check(now, self.startup_ends_at);
         let now_ms = self.config.wall.ms_at(now);
-        // A drain is a period in which the master's tasks must not start on the named host or site.
         let mut drains = self
             .stored_reserves()
             .by_master
@@ -95,9 +93,9 @@ impl Foreman {
         let stored = &self.journal.spool().reserves.by_master[&master];
         let reserve = self.reserves.by_master.entry(master).or_default();
         if !std::mem::replace(&mut reserve.is_active, true) {
-            // Assignments carry the master's epoch, which increases when the master restarts, and
-            // workers ignore assignments with an old epoch. Take the epoch from the journal,
-            // because a restarted foreman has no other source for it.
+            // Assignments carry the master's epoch, and workers ignore assignments with an old
+            // epoch. Take the epoch from the journal, because a restarted foreman has no other
+            // source for it.
             if let Some((epoch, _)) = self.journal.spool().processes.get(&master) {
                 let master_state = self.links.masters.entry(master).or_default();
                 master_state.epoch = master_state.epoch.max(*epoch);
@@ -201,9 +199,9 @@ impl Foreman {
                 leases.cancel(cache, links, attempt.key);
             }
         }
-        // The scheduler keeps a class (a queue) for each kind of task. The master says when a kind
-        // is no longer used, but only for tasks that it assigned itself, so release the reserve's
-        // classes here.
+        // The scheduler keeps a class for each kind of task. The master says when a kind is no
+        // longer used, but only for tasks that it assigned itself, so release the reserve's classes
+        // here.
         leases.release_classes(master);
         // Check later whether any remaining lease is stranded, with no child that can run it.
         leases.may_have_stranded = true;

@@ -1,5 +1,5 @@
-//! Enforces `--max-fails` for a reserve, the tasks that the site may start while their master is
-//! disconnected. The site adds its own failures to the last count that it got from the master.
+//! Enforces `--max-fails` for a reserve. The site adds its own failures to the last count that it
+//! got from the master.
 
 use muster_proto::outcome::RunResult;
 use muster_proto::task::{FailureLimit, Template};
@@ -67,8 +67,7 @@ impl Foreman {
         }
     }
 
-    /// Returns whether more tasks have failed than `template` (the options that these tasks share)
-    /// allows.
+    /// Returns whether more tasks have failed than `template` allows.
     pub(super) fn exceeds_failure_limit(&self, master: MasterId, template: &Template) -> bool {
         let reserve = self.stored_reserves().by_master.get(&master);
         template

@@ -1,7 +1,6 @@
 //! Hands a reserve back to a master that has reconnected.
 //!
-//! A reserve is a list of extra tasks that the site may start while the master is unreachable.
-//! When the master returns, it needs to learn what has happened to each of these tasks.
+//! When the master returns, it needs to learn what has happened to each of the reserve's tasks.
 
 use muster_proto::batch::cut;
 use muster_proto::wire::Inventory;

@@ -1,5 +1,4 @@
-//! Prefetches the inputs of a *reserve*: a list of tasks that the site may start while their master
-//! is disconnected. Each task in the list is an *entry*.
+//! Prefetches the inputs of a reserve.
 //!
 //! The inputs must be at the site before the link fails. They are downloaded while the link is
 //! otherwise idle, and pinned so that the cache does not evict them. If space runs short, they are
@@ -21,8 +20,8 @@ use crate::{Effect, Foreman};
 /// The input files of one reserve. Each file is in either `missing` or `pinned`.
 #[derive(Debug, Default)]
 pub(super) struct ReserveInputs {
-    /// The number of entries that use each template (settings that many tasks share). A template
-    /// adds one reference to each of its files, however many entries use it.
+    /// The number of entries that use each template. A template adds one reference to each of its
+    /// files, however many entries use it.
     entries_per_template: BTreeMap<TemplateId, u64>,
     /// Each file with its reference count.
     files: BTreeMap<Digest, (QueuedFile, u64)>,

@@ -1,14 +1,12 @@
 //! Restarts tasks that lose their worker or are interrupted while their master is disconnected.
-//! Such a task is added as an *entry* to the site's *reserve* for that master, the set of tasks
-//! that the site may start on its own.
+//! Such a task is added as an entry to the site's reserve for that master.
 //!
-//! A *run* is one execution of a task on a worker. Only the master can create attempts, so a
-//! restart at the site is another run of the same attempt.
+//! Only the master can create attempts, so a restart at the site is another run of the same
+//! attempt.
 //!
 //! For example, a worker's batch job ends and its task saves a checkpoint. The site resumes the
 //! task on another worker. The master expects one result per attempt, so the checkpoint does not go
-//! into the *spool*, the durable store of results for the master. It is kept as a `SavedRun`, and
-//! later merged into the result of the last run.
+//! into the spool. It is kept as a `SavedRun`, and later merged into the result of the last run.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

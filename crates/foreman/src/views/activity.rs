@@ -1,8 +1,8 @@
 //! Reports the site's activity to parents: a summary after each change, and the list of workers on
 //! request.
 //!
-//! A task's *phase* is what it is doing, such as staging (transferring files) or running. A summary
-//! has one *load* for each site and master, for example "3 tasks staging, 40 running".
+//! A task's *phase* is what it is doing, such as staging or running. A summary has one *load* for
+//! each site and master, for example "3 tasks staging, 40 running".
 
 use std::collections::BTreeMap;
 

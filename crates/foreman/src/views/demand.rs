@@ -1,5 +1,4 @@
-//! Reports demand (the tasks that are waiting for workers) to pools, which start workers as batch
-//! jobs or over ssh. Also reports the pools' capacity and state to the parents.
+//! Reports demand to pools. Also reports the pools' capacity and state to the parents.
 
 use muster_proto::LinkId;
 use muster_proto::limits::POOL_NOTES_MAX;

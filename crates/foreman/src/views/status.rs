@@ -67,8 +67,8 @@ impl Foreman {
         let leased = self.leases.sched.counts().leased + self.leases.arrivals.len() as u64;
         let held_count = self.leases.by_task.len() as u64;
         // `TaskCounts` is shared with the master, so a foreman fills it in by analogy. Every task
-        // that the foreman holds is `submitted`. A result that is spooled (stored here until the
-        // master acknowledges it) is both `accounted` and `undelivered`.
+        // that the foreman holds is `submitted`. A result that is spooled is both `accounted` and
+        // `undelivered`.
         let tasks = TaskCounts {
             submitted: held_count + spooled_count,
             waiting: held_count.saturating_sub(leased),

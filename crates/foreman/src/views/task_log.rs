@@ -28,8 +28,7 @@ pub enum LocalRequest {
     AbortWrite(u64),
     /// Add a task to the site's log. The driver sets the time and the site.
     Log(Box<SiteTask>),
-    /// Report the waiting tasks and connected workers to the pools in this process. A pool starts
-    /// workers as batch jobs or over ssh.
+    /// Report the waiting tasks and connected workers to the pools in this process.
     AnswerPools(Box<crate::SiteAnswer>),
     /// Wake the pools in this process, because demand for workers may have changed.
     WakePools,

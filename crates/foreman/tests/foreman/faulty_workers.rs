@@ -1,5 +1,5 @@
 //! Tests for faulty workers. If a worker's host cannot run tasks, other workers of the site run
-//! them, and no task uses up a retry. `first(n)` is the first attempt at task `n`.
+//! them, and no task uses up a retry.
 //!
 //! `add_worker("w1", 1)` adds a worker with one core. The `1` in `assign` is the master's epoch.
 //! A task that the site returns without having started it is reported as `Loss::Evicted`.

@@ -205,7 +205,7 @@ impl Harness {
         link
     }
 
-    /// Sends a worker's final inventory: the list of all attempts that it holds.
+    /// Sends a worker's final inventory.
     pub fn list_held(&mut self, link: LinkId, held: &[TaskAttempt]) {
         self.send_inventory(link, held, true);
     }

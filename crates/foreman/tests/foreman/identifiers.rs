@@ -1,8 +1,5 @@
 //! Tests that a foreman is not confused when a master reuses a template id, or when one master
 //! process takes over from another (M11 in `docs/reference/guarantees.md`).
-//!
-//! A template holds the settings that several tasks share. An epoch is a number that rises each
-//! time a master starts, so that its messages can be told from those of an earlier process.
 
 use std::sync::Arc;
 

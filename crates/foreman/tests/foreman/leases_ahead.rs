@@ -1,8 +1,7 @@
-//! Tests for tasks that are leased *ahead*, that is, before the task that they depend on has
-//! finished. For example, if task 2 reads an output of task 1, the master sends both to the site,
-//! and the foreman starts task 2 as soon as task 1 succeeds.
+//! Tests for tasks that are leased ahead. For example, if task 2 reads an output of task 1, the
+//! master sends both to the site, and the foreman starts task 2 as soon as task 1 succeeds.
 //!
-//! `first(n)` is the first attempt at task `n`. File 9 is the output `out9`.
+//! File 9 is the output `out9`.
 
 use std::sync::Arc;
 

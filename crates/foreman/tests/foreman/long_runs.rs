@@ -1,6 +1,5 @@
-//! Tests that a long attempt is vacated (asked to save a checkpoint and stop) before it moves, and
-//! is not killed in favour of an attempt that has made less progress. `first(n)` is the first
-//! attempt at task `n`.
+//! Tests that a long attempt is vacated before it moves, and is not killed in favour of an attempt
+//! that has made less progress.
 
 use muster_foreman::SiteState;
 use muster_proto::limits::WORKER_GRACE;

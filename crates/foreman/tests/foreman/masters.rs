@@ -1,9 +1,9 @@
 //! Tests that two masters that share a foreman are isolated from each other, and that foremen can
 //! be nested.
 //!
-//! `first(n)` is the first attempt at task `n`. Each master numbers its own tasks, so both can have
-//! a `first(1)`. The arguments of `assign` are the link, the master's id (`MASTER` or `OTHER`), its
-//! epoch, the attempts, and the numbers of their input files. `finish` always refers to `MASTER`.
+//! Each master numbers its own tasks, so both can have a `first(1)`. The arguments of `assign` are
+//! the link, the master's id (`MASTER` or `OTHER`), its epoch, the attempts, and the numbers of
+//! their input files. `finish` always refers to `MASTER`.
 
 use muster_proto::machine::{FetchResult, Relation};
 use muster_proto::outcome::{AttemptEnd, Loss};

@@ -1,9 +1,7 @@
 //! Tests for tasks submitted with `--delay`, a minimum interval between starts. The master must
-//! permit each start, even of a speculative (duplicate) run, and then waits until the foreman
-//! reports the start. Restarting a lost task on another worker would be a start without a permit,
-//! so the foreman returns the task to the master instead.
-//!
-//! `first(n)` is the first attempt at task `n`.
+//! permit each start, even of a speculative run, and then waits until the foreman reports the
+//! start. Restarting a lost task on another worker would be a start without a permit, so the
+//! foreman returns the task to the master instead.
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{Frame, Speculate, Started};

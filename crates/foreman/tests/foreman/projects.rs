@@ -1,6 +1,6 @@
 //! Tests how a foreman tracks the projects of its tasks, including through a parent foreman. A
-//! project is *replaced* when its owner recreates it under the same name. `first(n)` is the first
-//! attempt at task `n`. All projects here are named `fold`.
+//! project is *replaced* when its owner recreates it under the same name. All projects here are
+//! named `fold`.
 
 use std::sync::Arc;
 

@@ -1,11 +1,9 @@
 //! Tests that a site gives back the tasks that it cannot run, so that they are neither stuck nor
-//! passed back and forth without explanation (guarantee M14, hence the prefix `m14_`).
+//! passed back and forth without explanation (guarantee M14).
 //!
 //! The site reports a refusal as `Loss::NotServed`. Its next offer of resources *withdraws* the
 //! refusal, which lets the master try again. A task that the site gives back for another reason,
 //! such as a recall, is reported as `Loss::Evicted`.
-//!
-//! `first(n)` is the first attempt at task `n`.
 
 use muster_foreman::SiteState;
 use muster_proto::outcome::Loss;
@@ -98,7 +96,7 @@ fn closed_site_ignores_straggler_deadlines() {
 fn a_refusal_for_a_drain_is_withdrawn_when_the_drain_ends() {
     let (mut harness, master, worker) = site_with_tasks(1);
     harness.add_worker("w2", 1);
-    // w2 is drained (gets no new tasks) and w1 refuses the task, so no worker can run it.
+    // w2 is drained and w1 refuses the task, so no worker can run it.
     let windows = vec![DrainWindow { name: "w2".to_owned(), begins_ms: 0, ends_ms: 60_000 }];
     harness.receive(master, Drains { master: MASTER, change: DrainChange::All, windows });
 

@@ -1,8 +1,7 @@
-//! Tests for reserves: tasks that a master hands to a site in advance. While the master is
-//! disconnected, the site runs them and restarts lost runs by itself (guarantee F8).
+//! Tests for reserves. While the master is disconnected, the site runs them and restarts lost runs
+//! by itself (guarantee F8).
 //!
-//! `first(n)` is the first attempt at task `n`. Input files are numbered too:
-//! `add_to_reserve(.., &[2], &[7])` adds task 2 with input file 7.
+//! Input files are numbered: `add_to_reserve(.., &[2], &[7])` adds task 2 with input file 7.
 
 use std::sync::Arc;
 

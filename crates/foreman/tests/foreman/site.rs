@@ -1,15 +1,13 @@
 //! Tests of a foreman with one master: offers, input caching, results, restarts and full disks.
 //!
-//! `first(n)` is the first attempt at task `n`, and sample files are identified by small numbers.
-//! For example, `assign(master, MASTER, 1, &[first(3)], &[9])` assigns task 3, which reads file 9,
-//! in epoch 1. The epoch rises each time the master starts.
+//! Sample files are identified by small numbers. For example, `assign(master, MASTER, 1,
+//! &[first(3)], &[9])` assigns task 3, which reads file 9, in epoch 1.
 //!
-//! On connecting, a worker or foreman sends its parent an *inventory* of the attempts that it
-//! holds. The inventory is *settled* once it is known to be complete, as with `list_held`.
+//! `list_held` sends a settled inventory.
 //!
-//! The foreman's journal, the *spool*, stores results. It also records that a worker may hold
-//! attempts (`Leased`), or no longer holds any (`Cleared`). After a restart, the foreman waits up
-//! to `SETTLE` for the inventory of each worker that may hold attempts.
+//! The foreman's journal stores results. It also records that a worker may hold attempts
+//! (`Leased`), or no longer holds any (`Cleared`). After a restart, the foreman waits up to
+//! `SETTLE` for the inventory of each worker that may hold attempts.
 
 use muster_foreman::{ForemanInput, SpoolEvent};
 use muster_proto::limits::{SETTLE, WORKER_GRACE};
@@ -53,7 +51,7 @@ fn the_site_offers_the_sum_of_its_workers_by_shape() {
 fn excess_shapes_are_merged_without_losing_workers() {
     let mut harness = Harness::new();
     let child_foreman = harness.connect(&peer(Role::Foreman, "f2"), Relation::Child);
-    // An offer lists at most 256 shapes (worker sizes). The child has 256, and w1 adds one more.
+    // An offer lists at most 256 shapes. The child has 256, and w1 adds one more.
     let cores = (1..=256).map(|n| (Resources::cores(n), 1)).collect();
     harness.receive(
         child_foreman,

@@ -1,6 +1,5 @@
 //! Tests of a foreman's answers to status and explain queries, including the parts that it collects
-//! from child foremen. `first(n)` is the first attempt at task `n`, and sample files are identified
-//! by small numbers.
+//! from child foremen. Sample files are identified by small numbers.
 
 use muster_proto::Role;
 use muster_proto::limits::FAN_OUT_TIMEOUT;

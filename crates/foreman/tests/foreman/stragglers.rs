@@ -1,5 +1,5 @@
 //! Tests for speculative runs: if the user enables them, a slow task is started a second time on
-//! another worker. `first(n)` is the first attempt at task `n`.
+//! another worker.
 
 use muster_proto::limits::WORKER_GRACE;
 use muster_proto::machine::FetchResult;

@@ -1,9 +1,8 @@
 //! Tracks leases ahead, and limits their depth, number and size.
 //!
-//! A *lease ahead* gives a task to a site while the task's predecessors (the tasks that it depends
-//! on) are still unfinished there. The site can then continue a chain of dependent tasks without
-//! the master (guarantee F8). The lease takes up no worker slot until the task can start. If more
-//! urgent tasks wait for the site, the master *recalls* the lease: it asks for the task back.
+//! With a lease ahead, a site can continue a chain of dependent tasks without the master (guarantee
+//! F8). The lease takes up no worker slot until the task can start. If more urgent tasks wait for
+//! the site, the master recalls the lease.
 //!
 //! The *depth* is the number of consecutive leases ahead in a chain. For example, in the chain A,
 //! B, C with A running, B has depth 1 and C has depth 2.
@@ -209,8 +208,8 @@ impl LeasesAhead {
     }
 }
 
-/// Returns a task's priority and its size in bytes. The size includes the task's template (the
-/// settings that it shares with other tasks), unless the predecessor has the same template.
+/// Returns a task's priority and its size in bytes. The size includes the task's template, unless
+/// the predecessor has the same template.
 fn priority_and_bytes(state: &DurableState, task: TaskId, predecessor: TaskId) -> (i32, usize) {
     let predecessor_template = state.open.get(&predecessor).map(|open| open.template);
     let described = state.task_with_template(task);

@@ -1,5 +1,5 @@
-//! Automatic resource allocation: measures what the tasks in a category (a group of similar tasks)
-//! use, and derives the resources to give its next tasks.
+//! Automatic resource allocation: measures what the tasks in a category use, and derives the
+//! resources to give its next tasks.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,4 @@
-//! Tracks *arriving* results: a child (worker or foreman) has reported the result, and the master
-//! is downloading its files. No journal record refers to these files yet, so they are
+//! Tracks arriving results. No journal record refers to their files yet, so they are
 //! reference-counted here to keep them from being deleted as unused.
 
 use std::collections::{BTreeMap, BTreeSet};

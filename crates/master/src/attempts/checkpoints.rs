@@ -8,8 +8,7 @@
 //! snapshot as the task's *checkpoint*, from which the next attempt starts. The task keeps its slot
 //! while the files are downloaded, and runs again without using up a retry.
 //!
-//! The checkpoint settings are in the task's *template*, the settings that it shares with other
-//! tasks.
+//! The checkpoint settings are in the task's template.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -228,8 +227,8 @@ fn next_checkpoint(
     if run_result.interruption.is_none() {
         // The result came through a peer with version 8 of the wire protocol, which reports no
         // snapshot. Build the checkpoint from the outputs instead, and count any new file as
-        // progress. A task that runs in place (in the user's directory) returns no files in that
-        // version, so always assume that it has made progress.
+        // progress. A task that runs in place returns no files in that version, so always assume
+        // that it has made progress.
         let mut next = previous.clone();
         next.merge(&Vec::from_iter(run_result.outputs.iter().map(ReturnedFile::to_input)));
         let has_new_file = next.files.iter().any(|file| {

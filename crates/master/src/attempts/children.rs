@@ -1,10 +1,6 @@
-//! Handles children (workers and foremen) that disconnect and reconnect. A reconnecting child sends
-//! an *inventory* of the attempts that it holds. If an attempt is still leased to that child, the
-//! master normally confirms the lease. Otherwise the master either *refuses* (cancels) the attempt,
-//! or *adopts* it by making it the task's current lease.
-//!
-//! A task is *leased ahead* if a child holds it while its predecessors (the tasks that it depends
-//! on) are unfinished.
+//! Handles children that disconnect and reconnect. If an attempt in a child's inventory is still
+//! leased to that child, the master normally confirms the lease. Otherwise the master either
+//! *refuses* (cancels) the attempt, or adopts it by making it the task's current lease.
 
 use muster_proto::wire::HeldAttempt;
 use muster_proto::{AttemptId, LinkId, Peer, Span, TaskKey, Time};
@@ -41,8 +37,8 @@ impl Attempts {
             // readopted it from a worker.
             return leases.refuse(state, link, attempt);
         }
-        // A predecessor may have run more than once. `reported.basis` is a checksum of the results
-        // that this attempt used, and it must match the results that the master has accepted.
+        // A predecessor may have run more than once. `reported.basis` must match the results that
+        // the master has accepted.
         if !state.accepts_basis(task, attempt.attempt_no, reported.basis) {
             if is_leased_or_ahead {
                 return self.discard_attempt(now, journal, attempt, out);
@@ -122,12 +118,11 @@ impl Attempts {
     ) {
         let AttemptId { key, attempt_no } = reported.attempt;
         let leases = &mut self.leases;
-        // The class is the scheduler's group of tasks with the same requirements.
         let Some(class) = self.queues.class_for(journal.state(), leases, key.task) else {
             return;
         };
-        // Journal again that the child is a lessee (may hold leases). After a long absence,
-        // `clear_lessee` may have removed that record.
+        // Journal again that the child is a lessee. After a long absence, `clear_lessee` may have
+        // removed that record.
         leases.record_lessee(journal, child, out);
         leases.children.mark_held(child, key);
         leases.sched.adopt(key, class, child);

@@ -1,8 +1,8 @@
 //! Ensures that a result's outputs are written to site storage before the outcome is recorded.
 //!
-//! The master does not acknowledge the result meanwhile, so the child (worker or foreman) that
-//! reported it keeps the files. After a lost link or a restart, the child reports the result again.
-//! The writes are then repeated, which is safe because they are idempotent.
+//! The master does not acknowledge the result meanwhile, so the child that reported it keeps the
+//! files. After a lost link or a restart, the child reports the result again. The writes are then
+//! repeated, which is safe because they are idempotent.
 //!
 //! Each output file goes through these steps:
 //!
@@ -234,8 +234,7 @@ impl Leases {
 }
 
 /// Plans the writes of a result. `sequence` is the result's number since the master started. With
-/// the master's epoch, which grows at each restart, it tells a site which version of a file is
-/// newer.
+/// the master's epoch, it tells a site which version of a file is newer.
 fn plan_writes(
     state: &DurableState,
     children: &ChildRegistry,

@@ -5,17 +5,16 @@
 //! A task *uses up* a job if it saved no new checkpoint, although it had at least three quarters of
 //! the job's time or all of its memory or disk space.
 //!
-//! 1. After the first used-up job, the master requests a larger job from the pools, which submit
-//!    the batch jobs. If they cannot provide one, the task gets another job of the same size.
+//! 1. After the first used-up job, the master requests a larger job from the pools. If they cannot
+//!    provide one, the task gets another job of the same size.
 //! 2. After the second, the task needs a worker that already offers more time or memory. If there
 //!    is no such worker, the task fails.
 //!
 //! A task that had a smaller part of the job is simply retried, usually with a higher time or
-//! memory requirement. Raised requirements are stored in a *variant*, a modified copy of the task's
-//! submitted settings.
+//! memory requirement. Raised requirements are stored in a variant.
 //!
-//! An in-place task (one that runs in the user's own directory) is never failed this way, because
-//! it may keep checkpoints that Muster cannot see. The master only warns.
+//! An in-place task is never failed this way, because it may keep checkpoints that Muster cannot
+//! see. The master only warns.
 //!
 //! Used-up jobs are not journaled. After a master restart, a task can therefore use up two more
 //! jobs.

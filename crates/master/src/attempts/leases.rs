@@ -1,10 +1,9 @@
-//! Leases tasks to children (workers and foremen), and stops or cancels their attempts.
+//! Leases tasks to children, and stops or cancels their attempts.
 //!
-//! A task is *open* until it has an outcome. It normally passes through three stages: `Ready` in
-//! the scheduler's queue, `Leased` to a child, and `Arriving` while its result is downloaded.
+//! A task normally passes through three stages: `Ready` in the scheduler's queue, `Leased` to a
+//! child, and `Arriving` while its result is downloaded.
 //!
-//! A task can also be *leased ahead* (stage `Ahead`). For example, if task B depends on task A,
-//! the site that runs A may receive B before A has finished.
+//! A task can also be leased ahead (stage `Ahead`).
 
 use std::collections::BTreeMap;
 
@@ -168,8 +167,7 @@ impl Leases {
 
     /// Returns what a child needs to run an attempt at a leased task.
     ///
-    /// The result names the task's template (the settings that it shares with other tasks), or a
-    /// *variant*: a copy of that template with adjusted resources.
+    /// The result names the task's template, or a variant.
     pub(super) fn build_assigned(
         &self,
         variants: &Variants,

@@ -1,7 +1,6 @@
-//! The stage and the attempt counters of each open (unfinished) task.
+//! The stage and the attempt counters of each open task.
 //!
-//! This state is kept only in memory. It therefore covers only the current *epoch*, the time since
-//! the master last started.
+//! This state is kept only in memory. It therefore covers only the current epoch.
 
 use muster_proto::{AttemptId, AttemptNo, Epoch, TaskId, TemplateId};
 use muster_sched::{ArrivingResult, ChildId, RunClock, SeqMap};
@@ -22,19 +21,18 @@ pub(crate) struct LiveTask {
     pub outdated_attempts: u32,
     /// The CPU request, in millicores, of the last of the `outdated_attempts`.
     pub outdated_cores_milli: u32,
-    /// How many of `attempts` a child (a worker or foreman) returned without starting them.
+    /// How many of `attempts` a child returned without starting them.
     pub returned: u32,
     /// How many times a site has started the task without a new lease, for example while the master
     /// was unreachable. Not included in `attempts`.
     pub site_runs: u8,
-    /// A copy of the task's template (its settings) with adjusted resources. Set after an attempt
-    /// has run out of a resource.
+    /// The task's variant. Set after an attempt has run out of a resource.
     pub variant: Option<TemplateId>,
     /// The number of consecutive attempts that requested a restart without saving a checkpoint.
     pub unsaved_restarts: u8,
     /// The run time of the leased attempt.
     pub clock: RunClock,
-    /// The run time of the speculative run (a duplicate of a slow attempt), if there is one.
+    /// The run time of the speculative run, if there is one.
     pub speculative_clock: RunClock,
     /// Attempts that were lost in this epoch.
     pub losses: u32,

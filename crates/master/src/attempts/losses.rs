@@ -1,8 +1,8 @@
 //! Handles attempts that end without a result, by requeuing the task or, after too many losses,
 //! failing it.
 //!
-//! An attempt is lost if, for example, the child (worker or foreman) that holds it disconnects. If
-//! a child returns a task without starting it, the master takes the task back and counts no loss.
+//! An attempt is lost if, for example, the child that holds it disconnects. If a child returns a
+//! task without starting it, the master takes the task back and counts no loss.
 
 use std::sync::Arc;
 
@@ -168,7 +168,7 @@ impl Attempts {
     }
 
     /// Requeues a task that a child gave back unstarted, for example because the master asked for
-    /// it (a recall). Returns `false` if `loss` is a real loss instead.
+    /// it. Returns `false` if `loss` is a real loss instead.
     fn take_back(
         &mut self,
         now: Time,

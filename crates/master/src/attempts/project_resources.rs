@@ -1,5 +1,5 @@
 //! Project-wide counted resources, such as software licences. Only the master tracks their use, so
-//! they are removed from the task settings (templates) that it sends to workers and foremen.
+//! they are removed from the templates that it sends to workers and foremen.
 
 use std::sync::Arc;
 

@@ -1,9 +1,7 @@
-//! Puts open (unfinished) tasks into the scheduler's queues, and holds back those that must wait.
+//! Puts open tasks into the scheduler's queues, and holds back those that must wait.
 //!
-//! The scheduler has one queue for each *class* of tasks with equal requirements. A task's class
-//! follows from its *template*, the settings that it shares with other tasks. To give a task other
-//! resources, for example more memory, the master queues it under an adjusted copy of the template,
-//! called a *variant*.
+//! A task's class follows from its template. To give a task other resources, for example more
+//! memory, the master queues it under a variant.
 
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::{Outcome, RunResult};
@@ -39,7 +37,7 @@ pub(crate) struct Queues {
     pub withheld: TaskSet,
     /// Tasks that are rerun with more of a resource that they exhausted.
     pub(super) second_tries: SecondTries,
-    /// Set while a restarted master waits for its children (workers and foremen) to reconnect.
+    /// Set while a restarted master waits for its children to reconnect.
     pub(super) recovery: Option<RecoveryWait>,
     /// Tasks that may have crashed their workers. They run one at a time.
     pub(super) suspects: Suspects,
@@ -213,7 +211,7 @@ impl Queues {
     }
 
     /// Records a task's resource usage, and occasionally recomputes the resources of the waiting
-    /// tasks in its category (a named group of similar tasks).
+    /// tasks in its category.
     pub(super) fn note_usage(
         &mut self,
         state: &DurableState,
@@ -268,7 +266,7 @@ impl Queues {
         let state = journal.state();
         for (task, avoid) in released {
             if state.is_dependent(task) {
-                // The task may be leased ahead, that is, before its predecessors finish.
+                // The task may be leased ahead.
                 leases.ahead.add_candidate(task);
                 self.class_for(state, leases, task);
             } else if leases.tasks.holder_of(task).is_none()

@@ -1,6 +1,6 @@
 //! Recovery after a master restart. Unfinished tasks stay out of the queue until every child that
-//! may hold leases has sent its inventory (the list of its attempts) or has timed out. This keeps a
-//! task that is still running from being started again.
+//! may hold leases has sent its inventory or has timed out. This keeps a task that is still running
+//! from being started again.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,5 +1,4 @@
-//! Gives each site a *reserve*: waiting tasks that the site may start while the master is
-//! unreachable (F8 in `docs/reference/guarantees.md`).
+//! Gives each site a reserve (F8 in `docs/reference/guarantees.md`).
 //!
 //! The master journals a table with one entry for each reserved task (`durable::reserves`). This
 //! module keeps the sites in step with that table. After a reconnect, a site sends an inventory of

@@ -1,5 +1,5 @@
-//! Handles results from children (workers and foremen): decides whether to accept them, downloads
-//! their files, and creates outcomes.
+//! Handles results from children: decides whether to accept them, downloads their files, and
+//! creates outcomes.
 //!
 //! A result that a child has reported is called a *run*. It becomes the task's outcome in these
 //! steps:
@@ -13,9 +13,8 @@
 //!    there is no outcome yet.
 //! 5. Otherwise, `conclude` builds the outcome.
 //!
-//! A task may run before the master has the outcomes of its *predecessors*, the tasks that it
-//! depends on. The run then also waits for those outcomes. It carries a checksum of the
-//! predecessors' results that it used, its *basis*, which must match the accepted results.
+//! A task may run before the master has the outcomes of its predecessors. The run then also waits
+//! for those outcomes. It carries its basis, which must match the accepted results.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,6 @@
-//! Chooses between two attempts at a task. When a child (worker or foreman) is lost, the master
-//! leases its task elsewhere, but the child may reconnect with the old attempt still running. The
-//! attempt that has run longer continues. The other is *refused*: cancelled, and never leased
-//! again.
+//! Chooses between two attempts at a task. When a child is lost, the master leases its task
+//! elsewhere, but the child may reconnect with the old attempt still running. The attempt that has
+//! run longer continues. The other is *refused*: cancelled, and never leased again.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,9 @@
 //! Second tries: reruns a task with more memory or disk if it exceeded its limit, or on a newer CPU
 //! if it hit an unsupported instruction. A second try does not use up a retry.
 //!
-//! The new request is stored in a *variant*, a modified copy of the task's template (the settings
-//! that it was submitted with). The request is capped at what the eligible workers have, and is
-//! adjusted when those workers change. A second try therefore never waits for a worker that does
-//! not exist.
+//! The new request is stored in a variant. The request is capped at what the eligible workers have,
+//! and is adjusted when those workers change. A second try therefore never waits for a worker that
+//! does not exist.
 
 use std::collections::BTreeMap;
 

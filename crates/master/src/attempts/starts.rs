@@ -1,9 +1,9 @@
-//! Master startup: chooses the identifiers for this start, and announces the process to children
-//! (workers and foremen). The identifiers are:
+//! Master startup: chooses the identifiers for this start, and announces the process to children.
+//! The identifiers are:
 //!
-//! - the *epoch*, a number that increases with each start;
-//! - the *incarnation*, a random id for this start;
-//! - the next numbers for tasks and for templates (the settings that tasks share).
+//! - the epoch;
+//! - the incarnation;
+//! - the next numbers for tasks and for templates.
 //!
 //! In a *take-over*, the master starts from a copy of another master's state. It skips the numbers
 //! that the original may have used since the copy was made.

@@ -1,5 +1,5 @@
-//! Speculative execution: runs an unusually slow attempt a second time, on another child (worker or
-//! foreman). The two executions are the *original run* and the *speculative run*.
+//! Speculative execution: runs an unusually slow attempt a second time, on another child. The two
+//! executions are the *original run* and the *speculative run*.
 //!
 //! Both runs have the same attempt number, and the first result is accepted. A task may instead ask
 //! that slow attempts be aborted, which the `losses` module handles.
@@ -50,8 +50,8 @@ impl Leases {
         let open_task = state.open.get(&task);
         let was_leased_ahead =
             open_task.is_some_and(|open_task| open_task.body.lease_ahead().is_some());
-        // Do not speculate on a task whose predecessors (the tasks that it depends on) are
-        // unfinished, because only their site has its inputs.
+        // Do not speculate on a task whose predecessors are unfinished, because only their site has
+        // its inputs.
         //
         // If the predecessors have finished, but only after the task was leased
         // (`was_leased_ahead`), the child must report which of their results the task used.

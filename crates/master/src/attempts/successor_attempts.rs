@@ -1,7 +1,6 @@
-//! Tracks attempts that were *leased ahead*. Suppose that task B (the *successor*) depends on task
-//! A (its *predecessor*). The master may lease B to A's site while A still runs, so that the site
-//! can start B as soon as A succeeds. B takes up a slot only from then on. If the master does not
-//! accept A's result, it withdraws B's attempt.
+//! Tracks attempts that were leased ahead. A successor takes up a slot only once its predecessor
+//! has succeeded. If the master does not accept the predecessor's result, it withdraws the
+//! successor's attempt.
 //!
 //! This module does not decide whether a result is accepted. It only avoids spending time on
 //! attempts whose results would be rejected.
@@ -98,7 +97,7 @@ impl Leases {
 impl Attempts {
     /// Gives an ordinary lease, which takes up a slot, to each task that was leased ahead and whose
     /// predecessors have now succeeded. If a site then has more leases than slots, sends the site a
-    /// *recall*: a request to give these tasks back unless they have started.
+    /// recall.
     pub fn start_successors(&mut self, now: Time, journal: &MasterJournal, out: &mut Vec<Effect>) {
         let state = journal.state();
         let mut to_recall: BTreeMap<ChildId, Vec<TaskId>> = BTreeMap::new();

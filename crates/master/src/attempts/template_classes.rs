@@ -1,8 +1,6 @@
-//! Maps templates (settings that many tasks share) to scheduler classes (queues of tasks with equal
-//! requirements).
+//! Maps templates to scheduler classes.
 //!
-//! When the master sizes tasks automatically, it makes *variants* of a template: copies that
-//! request, for example, more memory. Each variant has its own class.
+//! Each variant has its own class.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Allocates the numbers of templates (settings that many tasks share). The counter is durable, so
-//! that a number is not reused after a restart (M11 in `docs/reference/guarantees.md`).
+//! Allocates the numbers of templates. The counter is durable, so that a number is not reused after
+//! a restart (M11 in `docs/reference/guarantees.md`).
 //!
 //! Foremen and workers cache templates by number, even while the master restarts. A reused number
 //! would make them run another submit's command.

@@ -1,6 +1,6 @@
-//! Handles tasks whose files do not fit on the disk of a child (a worker or foreman). Such a task
-//! tries other children without using up retries (guarantee W4). If no child is left, the task
-//! waits for `LARGER_DISK_GRACE` in case a child with a larger disk joins, and then fails.
+//! Handles tasks whose files do not fit on the disk of a child. Such a task tries other children
+//! without using up retries (guarantee W4). If no child is left, the task waits for
+//! `LARGER_DISK_GRACE` in case a child with a larger disk joins, and then fails.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,9 @@
 //! Updates queues, leases and reserves after a user has changed the options of tasks, put tasks on
-//! hold, or released them. (A reserve is a set of tasks that a site may start while the master is
-//! unreachable.)
+//! hold, or released them.
 //!
 //! A queued task moves to the queue for its new options. An attempt that is already leased to a
-//! child (worker or foreman) becomes *outdated*. The child gives an outdated attempt back if it has
-//! not started. A running attempt continues with its old resources.
+//! child becomes *outdated*. The child gives an outdated attempt back if it has not started. A
+//! running attempt continues with its old resources.
 
 use muster_proto::outcome::{Failure, Resource};
 use muster_proto::task::Template;

@@ -1,11 +1,10 @@
-//! Variants: copies of a template (settings that many tasks share) that differ in resources,
-//! required time or CPU level. A variant's *origin* is the template as the user submitted it.
+//! Variants: copies of a template that differ in resources, required time or CPU level. A variant's
+//! *origin* is the template as the user submitted it.
 //!
 //! A task that ran out of a resource is rerun with a larger variant (see `second_tries`).
 //!
 //! With *automatic allocation*, the master chooses a task's resources from the measured usage of
-//! its *category*, a named group of similar tasks. Even the task's first attempt then uses a
-//! variant.
+//! its category. Even the task's first attempt then uses a variant.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -283,8 +282,8 @@ impl<'a> KnownWorkers<'a> {
             .shapes(&template.excluded)
             .filter(move |(_, capabilities)| !can_check_features(*capabilities))
             .map(|(shape, _)| shape);
-        // A worker must also have the template's counted resources (named quantities, such as
-        // licences), unless they are counted for the whole project.
+        // A worker must also have the template's counted resources, unless they are counted for the
+        // whole project.
         let mut request = template.request();
         (_, request.counted) = request.counted.split_by(self.sched.project_resources());
         let needed = request.clone();

@@ -1,10 +1,8 @@
 //! Decides whether a reported result is accepted. Each task must get exactly one outcome, computed
-//! from the accepted outputs of its predecessors (the tasks that it depends on). See M2 and M10 in
-//! `docs/reference/guarantees.md`.
+//! from the accepted outputs of its predecessors. See M2 and M10 in `docs/reference/guarantees.md`.
 //!
-//! Reports can arrive late, twice, or from children (workers and foremen) that were considered
-//! lost. The module `results` collects the facts and acts on the verdict. The decision itself is a
-//! pure function.
+//! Reports can arrive late, twice, or from children that were considered lost. The module `results`
+//! collects the facts and acts on the verdict. The decision itself is a pure function.
 
 use muster_proto::task::FileRef;
 

@@ -1,5 +1,4 @@
-//! Tracks tasks that are blocked on a site output: a file that an earlier task left at a site
-//! instead of uploading it to the master.
+//! Tracks tasks that are blocked on a site output.
 
 use std::collections::{BTreeMap, BTreeSet};
 

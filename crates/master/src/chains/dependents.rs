@@ -1,12 +1,12 @@
 //! Tracks dependents: tasks that wait for other tasks. Each dependency covers a range of task
-//! numbers. A task is *open* until it has an outcome.
+//! numbers.
 //!
 //! When all dependencies of a task are met, the outputs that it waited for become its inputs, and
 //! the task is queued. If a dependency can no longer be met, the task fails, and so do its
 //! dependents.
 //!
-//! For example, task 101 may wait for tasks 1 to 100, its *predecessors*. The master *watches* only
-//! the first open task in that range, and checks the dependency again when that task ends.
+//! For example, task 101 may wait for tasks 1 to 100. The master *watches* only the first open task
+//! in that range, and checks the dependency again when that task ends.
 //!
 //! A retry gets a new task number. If task 5 fails and is retried as task 102, a dependency on
 //! tasks 1 to 100 waits for task 102 instead of task 5.
@@ -169,8 +169,7 @@ impl Dependents {
         Some(split.into_iter().collect())
     }
 
-    /// Checks the dependencies in `to_check`. Also marks the tasks that may now be leased ahead,
-    /// that is, sent early to the site that runs their remaining predecessors.
+    /// Checks the dependencies in `to_check`. Also marks the tasks that may now be leased ahead.
     pub fn take_released(&mut self, state: &DurableState, leases: &mut Leases) -> Released {
         let mut released = Released::default();
         let mut watched_tasks = BTreeSet::new();

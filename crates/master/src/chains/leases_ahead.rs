@@ -1,10 +1,9 @@
-//! Leases tasks *ahead*, so that a site can continue a chain of tasks without the master (F8 in
-//! `docs/reference/guarantees.md`). For example, if task B (the *successor*) needs the output of
-//! task A (its *predecessor*), the site receives B while A is still running there. One site must
-//! hold all of a task's open (unfinished) predecessors.
+//! Leases tasks ahead, so that a site can continue a chain of tasks without the master (F8 in
+//! `docs/reference/guarantees.md`). One site must hold all of a task's open predecessors.
 //!
-//! B then passes through three values of `TaskStage`: `Ahead` (at the site, without a slot),
-//! `Leased` (an ordinary lease) and `Arriving` (its result is reported but not yet accepted).
+//! A successor then passes through three values of `TaskStage`: `Ahead` (at the site, without a
+//! slot), `Leased` (an ordinary lease) and `Arriving` (its result is reported but not yet
+//! accepted).
 //!
 //! ```text
 //!             lease ahead          predecessors reported           report

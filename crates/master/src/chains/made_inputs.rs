@@ -1,5 +1,5 @@
-//! Finds the files that a task receives from an earlier task, its producer. Such an input is called
-//! a *made input*. The producer's output may be a file, a directory, or part of an archive.
+//! Finds the files that a task receives from an earlier task, its producer. The producer's output
+//! may be a file, a directory, or part of an archive.
 
 use muster_proto::TaskId;
 use muster_proto::outcome::{Failure, ReturnedFile};

@@ -1,5 +1,4 @@
-//! Recomputes lost site outputs, which are files that a task left at its site for later tasks. The
-//! master reruns the file's *maker*, the task that produced it.
+//! Recomputes lost site outputs. The master reruns the file's maker.
 //!
 //! A rerun may produce different contents. If some tasks read the old version of a file and others
 //! the new version, the file is reported as a *mixed input*.
@@ -71,7 +70,7 @@ pub(crate) fn plan_recomputation(
     if new_task.0 > TASK_NUMBER_MAX {
         return None;
     }
-    // Reuse the number of the maker's template (its command and settings) if it is still in use.
+    // Reuse the number of the maker's template if it is still in use.
     let mut templates = state.templates.iter().rev();
     let existing = templates.find(|(_, journaled)| journaled.template == maker.template);
     let (template, contents) = match existing {

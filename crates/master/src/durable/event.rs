@@ -1,8 +1,5 @@
 //! The events in a master's journal. Replaying them rebuilds the master's durable state.
 //!
-//! A *template* holds the settings that many tasks share. A *child* is a worker or foreman that is
-//! connected to the master. The *epoch* is a number that increases with each start of the master.
-//!
 //! A record is `kind u8 | schema u8 | payload in postcard`. The kind is a hand-assigned number for
 //! each variant of `MasterEvent`, and the schema is the payload's format. Most records are `PLAIN`
 //! (schema 1). Records that contain tasks or results are `TAGGED`, so that fields can be added, and

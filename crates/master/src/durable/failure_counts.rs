@@ -1,7 +1,7 @@
 //! Counts the failed tasks of each user command, such as `muster run`, that has `--max-fails`.
 //!
 //! A `FailureLimit` contains the id of its command, so it serves as the command's key. A command
-//! may submit several templates (settings that tasks share), which all carry the same limit.
+//! may submit several templates, which all carry the same limit.
 
 use std::collections::BTreeMap;
 

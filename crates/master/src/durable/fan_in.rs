@@ -21,7 +21,7 @@ pub(crate) struct FanIn {
     awaited: BTreeMap<RelPath, BTreeSet<usize>>,
     /// The names of the inputs that the task has received.
     received: BTreeSet<RelPath>,
-    /// The cached `TaskBody::weight`, which is the body's estimated size in bytes.
+    /// The cached `TaskBody::weight`.
     pub weight: usize,
 }
 

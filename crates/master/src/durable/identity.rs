@@ -1,10 +1,9 @@
 //! The durable history that keeps task and attempt numbers unambiguous across restarts and restores
 //! (M11 in `docs/reference/guarantees.md`).
 //!
-//! Each start of a master is an *incarnation*, and has an increasing number, its *epoch*. A master
-//! may start from a copy of the state, for example a backup. It then does not know what the
-//! original master did after the copy was made. Workers and foremen may hold attempts from either
-//! master, so `attempts::starts` skips epochs and task numbers to keep the two apart.
+//! A master may start from a copy of the state, for example a backup. It then does not know what
+//! the original master did after the copy was made. Workers and foremen may hold attempts from
+//! either master, so `attempts::starts` skips epochs and task numbers to keep the two apart.
 
 use muster_proto::limits::{ISSUED_RANGES_MAX, TAKE_OVER_EPOCHS};
 use muster_proto::numbering::Numbering;
@@ -23,7 +22,7 @@ pub struct NewIncarnation {
     pub location: u64,
     /// How many task numbers are skipped. Nonzero if and only if the state may be a copy.
     pub skipped_tasks: u64,
-    /// The last number used for a template (the settings that tasks share).
+    /// The last number used for a template.
     pub template_count: u32,
 }
 

@@ -79,8 +79,7 @@ impl KeyTable {
     }
 }
 
-/// Returns the digest of the directory from which the tasks of a template (their shared settings)
-/// were submitted.
+/// Returns the digest of the directory from which the tasks of a template were submitted.
 pub(crate) fn directory_of(template: &Template) -> Option<u64> {
     let hash = blake3::hash(template.output_dir.as_ref()?.base.as_bytes());
     hash.as_bytes().first_chunk().copied().map(u64::from_le_bytes)

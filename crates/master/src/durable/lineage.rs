@@ -1,5 +1,4 @@
-//! The lineage of site outputs, which are files that stay at the site where they were produced. For
-//! each file it keeps the *maker*, the task that produced it, so that a lost file can be
+//! The lineage of site outputs. For each file it keeps the maker, so that a lost file can be
 //! recomputed.
 //!
 //! The lineage is part of the durable state, so replaying the journal restores it.

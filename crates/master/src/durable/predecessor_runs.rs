@@ -1,11 +1,8 @@
-//! Durable bookkeeping for tasks that are *leased ahead*. If task B (the *successor*) depends on
-//! task A (its *predecessor*), the master may send B to A's site while A is still open
-//! (unfinished).
+//! Durable bookkeeping for tasks that are leased ahead.
 //!
-//! A may run more than once, so B could use a result that the master does not accept. To detect
-//! this, B's report has a *basis*: a checksum of the predecessor results that it used. The master
-//! computes the same checksum from the results that it accepts, and the two must match (M10 in
-//! `docs/reference/guarantees.md`).
+//! A predecessor may run more than once, so its successor could use a result that the master does
+//! not accept. To detect this, the successor's report has a basis. The master computes a basis from
+//! the results that it accepts, and the two must match (M10 in `docs/reference/guarantees.md`).
 
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task::{Basis, LeaseAhead};

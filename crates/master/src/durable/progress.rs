@@ -1,5 +1,5 @@
-//! Applies the journal events that change an open (unfinished) or failed task. For example, a task
-//! saves a checkpoint, or receives an input that another task made (a `MadeInput`).
+//! Applies the journal events that change an open or failed task. For example, a task saves a
+//! checkpoint, or receives an input that another task made (a `MadeInput`).
 //!
 //! Each change also updates the reference counts of the task's files, and `open_weight`, the
 //! estimated size of all open tasks in bytes.

@@ -1,8 +1,8 @@
 //! The master's durable record of lost outputs that were recomputed with different contents.
 //!
-//! Suppose that task A, the *producer*, leaves a file at its site. Tasks B and C need that file as
-//! a *made input* (an input that another task made). B reads the file, the site loses it, and A
-//! runs again. If A uses random numbers, the file now differs, and C gets the new version.
+//! Suppose that task A, the producer, leaves a file at its site. Tasks B and C need that file as a
+//! made input. B reads the file, the site loses it, and A runs again. If A uses random numbers, the
+//! file now differs, and C gets the new version.
 //!
 //! Both versions have then been used, so the user is told of a *mixed input* (M10 in
 //! `docs/reference/guarantees.md`).

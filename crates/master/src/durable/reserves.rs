@@ -1,5 +1,4 @@
-//! The durable table of reserves. A site's reserve is the set of waiting tasks that it may start
-//! while the master is unreachable.
+//! The durable table of reserves.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

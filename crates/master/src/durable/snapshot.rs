@@ -1,8 +1,7 @@
 //! Encodes the durable state as a few records, which replace the journal during compaction.
 //!
 //! Derived data, such as the reference counts of files, is not written. Long lists are split into
-//! records of bounded size with `cut`, which takes each item's *weight*, its estimated size in
-//! bytes.
+//! records of bounded size with `cut`, which takes each item's weight.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -29,7 +28,7 @@ use crate::{DurableState, MasterEvent, OpenTask, Recomputed, Session, SiteOutput
 pub enum StatePart {
     /// The first part: the master's identity and its task counts.
     Counters(Counters),
-    /// The templates (settings that many tasks share) that later parts refer to.
+    /// The templates that later parts refer to.
     Templates(Vec<(TemplateId, Arc<Template>)>),
     /// Tasks without an outcome.
     Open(Vec<(TaskId, OpenTask)>),
@@ -41,7 +40,7 @@ pub enum StatePart {
     Retried(Vec<(TaskId, TaskId)>),
     /// The last submit of each recent client session, by session id.
     Sessions(Vec<(u64, Session)>),
-    /// Site outputs: files that stay at the site that produced them.
+    /// Site outputs.
     SiteOutputs(Vec<(Digest, SiteOutput)>),
     /// Redundant copies of site outputs, which their holders must delete.
     SurplusCopies(Vec<(Peer, Digest)>),

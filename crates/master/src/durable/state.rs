@@ -3,9 +3,7 @@
 //! [`DurableState::apply`] is the only way to change it. It depends on nothing but the state and
 //! the event, so the state after a crash equals the state before it.
 //!
-//! A task is *open* until it has an outcome, and *accounted* afterwards. The outcome is kept until
-//! it is *delivered* to the user. Input files and *templates* (the settings that many tasks share)
-//! are reference-counted, and are released when nothing refers to them.
+//! Input files and templates are reference-counted, and are released when nothing refers to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Deletes the files that the master's state no longer refers to.
 //!
-//! A file may be in the master's own store, or be a *site output*, which is kept at the site that
-//! produced it. The master *frees* a site output by allowing the site to delete it.
+//! A file may be in the master's own store, or be a site output. The master *frees* a site output
+//! by allowing the site to delete it.
 //!
 //! Both happen only after a grace period, in which the file may gain a new reference. `collector`
 //! holds the timers, separately for the store and for sites.
@@ -54,8 +54,7 @@ impl Files {
         digests: Vec<Digest>,
         out: &mut Vec<Effect>,
     ) {
-        // A reference count of 1 means that only the deferred result refers to the file. An
-        // announced file is one that a client is about to use in a submit.
+        // A reference count of 1 means that only the deferred result refers to the file.
         for digest in digests {
             if !needs_file(journal.state(), digest)
                 && arrivals.reference_count(digest) == 1

@@ -1,8 +1,8 @@
 //! Keeps outputs from filling a site's disk permanently (X11 in `docs/reference/guarantees.md`).
 //!
-//! A *site output* stays at the site that produced it. The site may not delete the file until the
-//! master *frees* it. When a site's disk is full, the master downloads some of these outputs and
-//! then frees them. It also frees the outputs of which it has no record.
+//! A site may not delete a site output until the master *frees* it. When a site's disk is full, the
+//! master downloads some of these outputs and then frees them. It also frees the outputs of which
+//! it has no record.
 
 use std::collections::BTreeMap;
 

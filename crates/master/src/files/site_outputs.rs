@@ -1,5 +1,4 @@
-//! Tracks site outputs, which are task outputs that stay at the site that produced them: which
-//! foreman holds each file, and when it may be deleted.
+//! Tracks site outputs: which foreman holds each file, and when it may be deleted.
 //!
 //! The master does not fetch a site output with the task's result. Tasks that need the file are
 //! placed at its site if possible. The master fetches it on demand if a task runs elsewhere or a

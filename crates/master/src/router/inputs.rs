@@ -128,8 +128,8 @@ impl Master {
             }
             Frame::WithdrawReserves(_) => {
                 leases.reserves.suspend(now);
-                // Reserves are the tasks that sites hold in case of a master outage. Withdraw them
-                // immediately, so that the next status request on this link shows the result.
+                // Withdraw the reserves immediately, so that the next status request on this link
+                // shows the result.
                 self.attempts.update_reserves(
                     now,
                     journal,

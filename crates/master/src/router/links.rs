@@ -1,6 +1,4 @@
-//! Handles connections and disconnections, and the offers and inventories of children (workers and
-//! foremen). An *offer* lists a child's resources. An *inventory* lists the attempts that the child
-//! holds, and is sent after each reconnect.
+//! Handles connections and disconnections, and the offers and inventories of children.
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{Inventory, Offer};

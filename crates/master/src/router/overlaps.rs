@@ -1,6 +1,6 @@
-//! Handles overlapping attempts at an in-place task, which runs directly in the user's directory. A
-//! worker reports an overlap if its attempt kept running after another attempt took the directory
-//! over, so the task's files may be corrupt (guarantee W8).
+//! Handles overlapping attempts at an in-place task. A worker reports an overlap if its attempt
+//! kept running after another attempt took the directory over, so the task's files may be corrupt
+//! (guarantee W8).
 
 use muster_proto::outcome::{Failure, OutcomeKind};
 use muster_proto::wire::KnownState;

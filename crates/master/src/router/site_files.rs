@@ -1,7 +1,7 @@
-//! Handles files that are kept at sites, and the tasks that wait for them. A *site output* is a
-//! task output that stayed at its site, and is recomputed if it is lost. A *data file* comes from
-//! the site's own storage, and is read again if it is lost. The master tracks both kinds in
-//! `site_outputs`. A data file also has an entry in `data_paths`.
+//! Handles files that are kept at sites, and the tasks that wait for them. A site output is
+//! recomputed if it is lost. A *data file* comes from the site's own storage, and is read again if
+//! it is lost. The master tracks both kinds in `site_outputs`. A data file also has an entry in
+//! `data_paths`.
 
 use muster_proto::wire::{DataUnavailable, DataWritten, FoundData, ReadOutputReply, WriteFailure};
 use muster_proto::{Digest, LinkId, TaskId, Time};

@@ -99,7 +99,7 @@ impl Master {
         out.push(send_after(self.journal.last(), link, answer));
     }
 
-    /// Adds a group of new tasks, which all have the same template (shared settings).
+    /// Adds a group of new tasks, which all have the same template.
     fn add_group(&mut self, now: Time, sender: &Sender, group: TaskGroup, out: &mut Vec<Effect>) {
         let variants = &mut self.attempts.queues.variants;
         let submitted = number_group(&mut self.journal, variants, sender, group, out);
@@ -191,9 +191,9 @@ impl Master {
         {
             return self.users.keys.await_exit(earlier, body);
         }
-        // Remove the task from each table in turn: `open` (unfinished), `undelivered` and `failed`.
-        // Cancelling must come first, because it moves the task to `undelivered`, and also to
-        // `failed` if the task has a checkpoint.
+        // Remove the task from each table in turn: `open`, `undelivered` and `failed`. Cancelling
+        // must come first, because it moves the task to `undelivered`, and also to `failed` if the
+        // task has a checkpoint.
         if self.state().open.contains_key(&earlier) {
             self.cancel_tasks(now, &[earlier], out);
         }

@@ -1,8 +1,4 @@
-//! The end of a turn. A turn is a batch of inputs followed by a tick. Inputs defer most of their
-//! work to the tick, which runs it in a fixed order.
-//!
-//! A task that depends on other tasks (its predecessors) is their *dependent* or *successor*. It is
-//! *leased ahead* if it is sent to a site while its predecessors are still running there.
+//! The end of a turn. Inputs defer most of their work to the tick, which runs it in a fixed order.
 
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::{TaskId, Time};
@@ -62,7 +58,7 @@ impl Master {
         if self.may_lease() {
             self.place_tasks(now, out);
             self.lease_ahead(now, out);
-            // Use the slots that are still free to rerun stragglers (unusually slow attempts).
+            // Use the slots that are still free to rerun stragglers.
             self.handle_stragglers(now, out);
             recall_tasks(now, &self.journal, &mut self.attempts.leases, out);
         }

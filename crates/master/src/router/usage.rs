@@ -35,7 +35,7 @@ impl Master {
         else {
             return;
         };
-        // `.0` is the task's template, the settings that it shares with other tasks.
+        // `.0` is the task's template.
         let cost_of = |key: TaskKey| Some(RunCost::of(state.task_with_template(key.task)?.0));
         let mut charges = Vec::new();
         if let Frame::Activity(Activity::Worker(activity)) = frame {

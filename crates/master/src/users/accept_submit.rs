@@ -1,8 +1,5 @@
 //! Validates, numbers and queues submitted tasks. Each submit frame carries a session id and a
 //! sequence number, so that a resent frame is not applied twice.
-//!
-//! Tasks that are submitted together share a *template* with their common settings and input files.
-//! A task's *body* holds what is specific to that task.
 
 use std::sync::Arc;
 

@@ -5,8 +5,7 @@
 //! half-written `state.dat`. These files are not corrections, so the task keeps its recorded inputs
 //! for those names.
 //!
-//! A task's inputs are in two places: its *template*, which it shares with the tasks submitted with
-//! it, and its own *body*.
+//! A task's inputs are in two places: its template and its own body.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

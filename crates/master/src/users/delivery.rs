@@ -2,8 +2,8 @@
 //! window of at most `OUTCOMES_OUT_MAX` unacknowledged outcomes. An outcome counts as delivered
 //! once it is acknowledged.
 //!
-//! To save memory, an outcome's *streams* (stdout and stderr) may have been moved to a file called
-//! a *pack*. Such an outcome is sent after its pack is loaded.
+//! To save memory, an outcome's streams may have been moved to a pack. Such an outcome is sent
+//! after its pack is loaded.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

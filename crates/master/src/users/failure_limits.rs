@@ -40,8 +40,7 @@ impl FailureLimits {
             if old_first_unchecked == exceeded.first_unchecked {
                 continue;
             }
-            // Find the command's tasks through their templates (shared settings), which contain the
-            // limit.
+            // Find the command's tasks through their templates, which contain the limit.
             let templates = BTreeSet::from_iter(
                 state
                     .templates

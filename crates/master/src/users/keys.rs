@@ -3,8 +3,8 @@
 //! `docs/reference/guarantees.md`). The master then reuses the earlier task with that key, or
 //! replaces it if it has failed or is outdated.
 //!
-//! A key is therefore kept after its task is *delivered*, which means that the application has
-//! received the outcome. The key is released when the application asks for that, or on expiry.
+//! A key is therefore kept after its task is delivered. The key is released when the application
+//! asks for that, or on expiry.
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -119,7 +119,7 @@ pub(crate) struct Person {
     pub name: Option<String>,
     /// Whether the person may only act on their own tasks.
     pub is_limited: bool,
-    /// Whether this is a deputy: an account that runs a standby master and has the owner's rights.
+    /// Whether this is a deputy.
     pub is_deputy: bool,
 }
 

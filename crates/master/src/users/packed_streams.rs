@@ -1,8 +1,8 @@
 //! Moves the stdout and stderr of undelivered outcomes from memory to the file store.
 //!
-//! An outcome carries up to 8 KiB from the ends of its task's stdout and stderr, called its
-//! *streams*. When the streams of unsent outcomes exceed a limit, they are saved together in one
-//! file, called a *pack*. The pack is loaded again before one of its outcomes is sent to a user.
+//! An outcome carries up to 8 KiB from the ends of its task's stdout and stderr (its streams). When
+//! the streams of unsent outcomes exceed a limit, they are saved together in one pack. The pack is
+//! loaded again before one of its outcomes is sent to a user.
 //!
 //! A journal record replaces the streams in the outcomes with a reference to the pack. Because of
 //! that reference, compactions, standbys and backups treat the pack like any other file.

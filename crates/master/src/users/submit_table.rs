@@ -1,14 +1,13 @@
 //! The submit table: records who submitted which tasks together, and when. This module also answers
 //! queries about submits and their progress.
 //!
-//! A *row* is a task's position in its submit. Rows are run-length encoded, so a *run* here is a
-//! range of consecutive tasks with consecutive rows, not an execution. For example, tasks 101 to
-//! 150 with rows 0 to 49 are one run. If task 103 is retried as task 200, that adds a second run
-//! with only row 2.
+//! Rows are run-length encoded, so a *run* here is a range of consecutive tasks with consecutive
+//! rows, not an execution. For example, tasks 101 to 150 with rows 0 to 49 are one run. If task 103
+//! is retried as task 200, that adds a second run with only row 2.
 //!
-//! A client identifies its submit by a key in the tasks' template (their shared settings). A submit
-//! is kept while any of its tasks is unfinished, undelivered or kept for a retry. When the table
-//! grows too large, a *sweep* forgets the other submits, oldest first.
+//! A client identifies its submit by a key in the tasks' template. A submit is kept while any of
+//! its tasks is unfinished, undelivered or kept for a retry. When the table grows too large, a
+//! *sweep* forgets the other submits, oldest first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -105,8 +104,8 @@ pub(crate) fn submit_progress(state: &DurableState, owner: Option<&str>) -> Vec<
     let submits = &state.submits;
     let mut with_open_tasks: BTreeSet<&SubmitName> = BTreeSet::new();
     let mut next = TaskId(0);
-    // Find the submits with open (unfinished) tasks. All tasks of a run belong to one submit, so
-    // after finding an open task, skip the rest of its run.
+    // Find the submits with open tasks. All tasks of a run belong to one submit, so after finding
+    // an open task, skip the rest of its run.
     for _ in 0..RUNS_SEARCHED_MAX {
         let open = state.open.range(next..).next();
         let run = open.and_then(|(task, _)| submits.runs_in((task, TaskId(u64::MAX))).next());

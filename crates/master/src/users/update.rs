@@ -1,8 +1,8 @@
 //! Handles requests to change the options of unfinished tasks, to hold them (keep them from
 //! starting), or to release them. A large request is applied in batches, one per tick.
 //!
-//! A task's options are stored in a *template*, which many tasks share. To change the options of
-//! only some tasks, the master makes a changed copy of the template and *moves* those tasks to it.
+//! A task's options are stored in a template. To change the options of only some tasks, the master
+//! makes a changed copy of the template and *moves* those tasks to it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -26,8 +26,7 @@ pub(crate) struct Updates(VecDeque<(LinkId, Update)>);
 #[derive(Debug, Default)]
 struct Update {
     request: UpdateTasks,
-    /// If set, the changed tasks join this submit (a group of tasks submitted together), and share
-    /// its `--jobs` limit.
+    /// If set, the changed tasks join this submit, and share its `--jobs` limit.
     submit: Option<SubmitKey>,
     remaining: TaskSet,
     /// The template that has replaced each old template.

@@ -1,5 +1,4 @@
-//! Reports demand (the tasks that are waiting for workers) to pools, which start workers as batch
-//! jobs or over ssh. Also tells users why pools are not starting workers.
+//! Reports demand to pools. Also tells users why pools are not starting workers.
 
 use muster_proto::reason::{IdlePool, Note, NoteKind, Sentence};
 use muster_proto::{LinkId, TaskKey};
@@ -8,8 +7,7 @@ use muster_sched::{ChildRegistry, PoolTracker, Scheduler, send_now};
 use crate::Effect;
 
 /// Tells a pool which tasks are waiting. `startable_workers` is the number of additional workers
-/// that the pool can start. A site that a user has drained (closed to new tasks) gets an empty
-/// answer.
+/// that the pool can start. A site that a user has drained gets an empty answer.
 pub(crate) fn answer_demand(
     pools: &mut PoolTracker,
     sched: &mut Scheduler,

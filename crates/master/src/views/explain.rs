@@ -73,10 +73,9 @@ impl Explainer<'_> {
     /// the user requested.
     fn explain_allocation(&self, task: TaskId) -> Option<Explanation> {
         let template_id = self.state.open.get(&task)?.template;
-        // The user's request is in the task's template (its shared settings). To adjust the
-        // request, the master makes a copy of the template, called a variant. A task has its own
-        // variant if its request was raised. Otherwise it uses the variant, if any, with which the
-        // template's tasks make their first attempt.
+        // The user's request is in the task's template. A task has its own variant if its request
+        // was raised. Otherwise it uses the variant, if any, with which the template's tasks make
+        // their first attempt.
         let own_variant_id = self.leases.tasks().variant_of(task);
         let variant_id =
             own_variant_id.unwrap_or_else(|| self.queues.variants.for_first_attempt(template_id));

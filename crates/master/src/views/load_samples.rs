@@ -1,4 +1,4 @@
-//! Tracks the activity of children (workers and foremen), and writes load samples to the event log.
+//! Tracks the activity of children, and writes load samples to the event log.
 //!
 //! A *load sample* covers an interval of 1 to 60 seconds. It holds the total run time of the tasks
 //! at each site in that interval, and the number of tasks in each phase at its end.

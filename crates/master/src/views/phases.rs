@@ -1,6 +1,5 @@
 //! Counts and selects tasks by phase, the state that users see (queued, staging, running and so
-//! on). For a leased task, the phase comes from the activity reports of the master's children
-//! (its workers and foremen). An *open* task is one that has not finished.
+//! on). For a leased task, the phase comes from the activity reports of the master's children.
 
 use muster_proto::TaskId;
 use muster_proto::phase::{Phase, PhaseCounts};
@@ -49,7 +48,7 @@ impl PhaseView<'_> {
         for site in &mut sites {
             site.loads.retain(|(master, _)| *master == self.state.master);
         }
-        // A task also counts as staging while its result is arriving, that is, being downloaded.
+        // A task also counts as staging while its result is arriving.
         let has_arriving = self.leases.arrivals.count() > 0;
         for (_, live) in self.leases.tasks().iter().take_while(|_| has_arriving) {
             if let TaskStage::Arriving { result, .. } = &live.stage

@@ -130,9 +130,8 @@ impl StatusView<'_> {
         notes
     }
 
-    /// Returns the status of each site's reserve: the waiting tasks that the site may start while
-    /// the master is unreachable. A site that connects through another site is only listed as
-    /// `Nested`.
+    /// Returns the status of each site's reserve. A site that connects through another site is only
+    /// listed as `Nested`.
     fn reserves(&self, activity: Option<&ActivitySummary>) -> Vec<ReserveStatus> {
         let PhaseView { state, leases, .. } = self.phases;
         let mut reserves = leases.reserves.statuses(state, &leases.sched);

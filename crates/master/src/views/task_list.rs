@@ -1,9 +1,9 @@
 //! Builds task lists for users, and defines the master's interface to the event log.
 //!
-//! Open (unfinished) tasks come from the master's state. Ended tasks come from the event log, a
-//! file of limited size that the driver (the master's IO layer) keeps. The log may already have
-//! dropped an ended task. If that task was unsuccessful, or the user has not fetched its outcome
-//! yet, the master's state supplies the details that it still has.
+//! Open tasks come from the master's state. Ended tasks come from the event log, a file of limited
+//! size that the driver keeps. The log may already have dropped an ended task. If that task was
+//! unsuccessful, or the user has not fetched its outcome yet, the master's state supplies the
+//! details that it still has.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

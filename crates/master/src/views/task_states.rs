@@ -54,9 +54,8 @@ pub(crate) fn send_states(
 }
 
 impl DurableState {
-    /// Returns the states of the tasks in `range`. A task gets its own entry if it is open
-    /// (unfinished), or if its outcome has not been delivered to a user. The other tasks are
-    /// grouped into ranges.
+    /// Returns the states of the tasks in `range`. A task gets its own entry if it is open, or if
+    /// its outcome has not been delivered to a user. The other tasks are grouped into ranges.
     fn states(
         &self,
         range: TaskRange,

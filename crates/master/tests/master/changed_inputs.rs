@@ -1,7 +1,6 @@
 //! Tests for outputs that are lost at their site and recomputed with different contents. Readers
 //! (tasks that take the output as an input) must get the new contents, and any use of both versions
-//! must be reported as a *mixed input* (guarantee M10). Prefixes such as `m10_` name the guarantees
-//! in `docs/reference/guarantees.md`.
+//! must be reported as a mixed input (guarantee M10).
 //!
 //! Sample files are identified by number. `submit_reader(template(0), 1, SITE_OUTPUT)` submits a
 //! task without retries that reads the file `SITE_OUTPUT` from task 1.

@@ -2,7 +2,6 @@
 //! `docs/reference/guarantees.md`). A task asks to be restarted by exiting with code 85
 //! (`EXIT_CODE_RESTART`). `harness.restart()`, in contrast, restarts the master.
 //!
-//! - `first(n)` is the first attempt at task `n`.
 //! - `save(worker, attempt, 10)` ends an attempt with a checkpoint of 10 s of work. The checkpoint
 //!   consists of the sample file `input(10)`, which the master downloads.
 //! - The argument of `template` and `checkpointing_template` is the number of retries.

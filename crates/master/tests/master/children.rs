@@ -1,9 +1,7 @@
-//! Tests of how the master handles children (workers and foremen) that connect, disconnect and
-//! fail.
+//! Tests of how the master handles children that connect, disconnect and fail.
 //!
-//! After connecting, a child sends an *inventory* of the attempts that it holds. The inventory is
-//! *settled* once the child knows that it is complete, and `list_held` sends a settled inventory. A
-//! disconnected child keeps its leases for a *grace* period.
+//! `list_held` sends a settled inventory. A disconnected child keeps its leases for a *grace*
+//! period.
 //!
 //! `attempt_no(1, 2)` is a task's second attempt since the master's first start. `template(0)`
 //! returns the shared settings for tasks with 0 retries, and `add_worker("w1", 2)` has 2 cores.

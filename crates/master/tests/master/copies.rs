@@ -1,8 +1,7 @@
 //! Tests for a master that starts from an older copy of its state. It must never confuse its tasks
 //! or attempts with those of the original master (guarantee M11).
 //!
-//! In a *take-over*, the copy deliberately replaces the original. Each start has a number, its
-//! *epoch*, and `attempt_no(e, n)` is attempt `n` of epoch `e`.
+//! `attempt_no(e, n)` is attempt `n` of epoch `e`.
 
 use std::sync::Arc;
 

@@ -1,7 +1,5 @@
-//! Tests for drains (time windows in which a host or site gets no tasks), for workers with limited
-//! time, and for the demand (the waiting tasks) that the master reports to worker pools.
-//!
-//! The prefix `s4_` refers to guarantee S4 in `docs/reference/guarantees.md`.
+//! Tests for drains, for workers with limited time, and for the demand that the master reports to
+//! worker pools.
 
 use muster_proto::wire::{DrainChange, DrainWindow, Drains, Frame, PoolCapacity, TimeLeft};
 use muster_proto::{MasterId, Peer, Role, Span};

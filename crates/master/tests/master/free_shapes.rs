@@ -1,6 +1,6 @@
-//! Tests that the master recalls (takes back) a task that is queued at one site only if another
-//! site could start it (guarantee S1). A site reports its idle capacity as *free shapes*, for
-//! example "4 workers with one free core each".
+//! Tests that the master recalls a task that is queued at one site only if another site could start
+//! it (guarantee S1). A site reports its idle capacity as *free shapes*, for example "4 workers
+//! with one free core each".
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{Backlog, Frame, FreeShape, Startable};

@@ -1,8 +1,8 @@
 //! A test harness: gives a master inputs, collects its effects, and checks its invariants after
 //! every step.
 //!
-//! Methods that take a link act as the peer on that link: a user, or a child (a worker or foreman).
-//! Files are samples from `muster_testkit`, each identified by a small number.
+//! Methods that take a link act as the peer on that link: a user, or a child. Files are samples
+//! from `muster_testkit`, each identified by a small number.
 
 use std::sync::Arc;
 
@@ -288,7 +288,7 @@ impl Harness {
         self.receive(link, samples::offer(cores));
     }
 
-    /// Sends a child's complete inventory: the list of all attempts that it holds.
+    /// Sends a child's complete inventory.
     pub fn list_held(&mut self, link: LinkId, held: &[TaskAttempt]) {
         self.send_inventory(link, held, true);
     }
@@ -481,8 +481,7 @@ fn task_ranges(ranges: &[(u64, u64)]) -> Vec<(TaskId, TaskId)> {
     ranges.iter().map(|(first, last)| (TaskId(*first), TaskId(*last))).collect()
 }
 
-/// Returns a template (the settings that tasks share) for one-core tasks with this number of
-/// retries.
+/// Returns a template for one-core tasks with this number of retries.
 pub fn template(retries: u16) -> Template {
     Template { policy: Policy { retries, ..Policy::default() }, ..samples::template() }
 }

@@ -2,8 +2,7 @@
 //!
 //! A task *uses up* a job if it runs for most of the job's time without finishing. After using up
 //! two jobs, the task fails unless a longer job exists (S2 in `docs/reference/guarantees.md`). An
-//! in-place task, which runs in the user's directory, is exempt, because it may keep checkpoints
-//! that Muster cannot see.
+//! in-place task is exempt, because it may keep checkpoints that Muster cannot see.
 
 use muster_proto::outcome::{Failure, Loss, OutcomeKind};
 use muster_proto::task::{InPlace, Template};

@@ -1,5 +1,5 @@
 //! Tests for idempotency keys: resubmitting a key returns the same task and result, even across
-//! restarts (guarantee U3, hence the prefix `u3_`). Also tests submits with several task groups.
+//! restarts (guarantee U3). Also tests submits with several task groups.
 //!
 //! `submit` returns the number of the key's task. The same number as before means that the task was
 //! reused, and a new number means that a new task was created.

@@ -1,9 +1,7 @@
-//! Tests for leases ahead: tasks that are sent to a site while their predecessors are still running
-//! there. A result's *basis* identifies the predecessor results that it used, and must match the
-//! results that the master accepted.
+//! Tests for leases ahead. A result's basis must match the results that the master accepted.
 //!
-//! `first(n)` is the first attempt at task `n`, and `attempt_no(1, 2)` is a second attempt.
-//! `ran(Ok(()), &[101])` is a successful result whose output is sample file 101.
+//! `attempt_no(1, 2)` is a second attempt. `ran(Ok(()), &[101])` is a successful result whose
+//! output is sample file 101.
 
 use std::sync::Arc;
 

@@ -1,7 +1,5 @@
 //! Tests for long attempts at disconnected sites: how long the master waits before it leases the
 //! task elsewhere (the grace time, guarantee F5), and which attempt continues if the site returns.
-//!
-//! `first(1)` is the first attempt at task 1.
 
 use muster_proto::limits::{FOREMAN_GRACE, FOREMAN_GRACE_MAX};
 use muster_proto::{LinkId, Role, Span};

@@ -1,8 +1,5 @@
 //! Tests for a submit's limits on how many of its tasks run at once and on the interval between
 //! their starts.
-//!
-//! `first(n)` is the first attempt at task `n`. A `Template` holds the settings that tasks share. A
-//! *speculative run* is a second copy of a slow attempt.
 
 use muster_proto::machine::Input;
 use muster_proto::reason::WaitCause;

@@ -1,8 +1,6 @@
 //! Tests that the master limits its queue, and deletes input files when they are no longer needed.
 //!
-//! An unneeded file is deleted after `UNNEEDED_GRACE`. A client *announces* a file before it
-//! submits tasks that use the file, which protects the file for `ANNOUNCED_GRACE`. A *template*
-//! holds the settings and inputs that the tasks of a submit share.
+//! An unneeded file is deleted after `UNNEEDED_GRACE`.
 
 use muster_proto::limits::{ANNOUNCED_GRACE, UNNEEDED_GRACE};
 use muster_proto::machine::Input;

@@ -1,11 +1,8 @@
-//! Tests for recomputing lost site outputs, which are files that a task left at its site for later
-//! tasks. In most tests, task 1 produced the file, task 2 reads it, and task 3 is the master's
-//! rerun of task 1.
+//! Tests for recomputing lost site outputs. In most tests, task 1 produced the output, task 2 reads
+//! it, and task 3 is the master's rerun of task 1.
 //!
 //! The file is `SITE_OUTPUT`, and `SITE_OUTPUT + 1` is a file with different contents.
 //! `Harness::with_output` starts with the file at the foreman "f2" (`holder`).
-//!
-//! The prefix `m14_` refers to a guarantee in `docs/reference/guarantees.md`.
 
 use muster_master::MasterEvent;
 use muster_proto::limits::{FOREMAN_GRACE, SESSIONS_MAX, SITE_OUTPUT_GRACE, UNNEEDED_GRACE};

@@ -1,6 +1,5 @@
-//! Tests for reserves: waiting tasks that a site may start while the master is unreachable
-//! (guarantee F8). The master distributes them among its sites, and reconciles them after a
-//! reconnect. `first(n)` is the first attempt at task `n`.
+//! Tests for reserves (guarantee F8). The master distributes them among its sites, and reconciles
+//! them after a reconnect.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,13 +1,9 @@
-//! Tests of a master that restarts from its journal. Starts are numbered by their *epoch*, so
-//! `attempt_no(2, 1)` is a task's first attempt after the first restart. `template(n)` returns the
-//! settings for tasks with `n` retries.
+//! Tests of a master that restarts from its journal. `attempt_no(2, 1)` is a task's first attempt
+//! after the first restart. `template(n)` returns the settings for tasks with `n` retries.
 //!
-//! Tasks may still be running at a *lessee*: a child (worker or foreman) to which the master has
-//! leased tasks. So before leasing old tasks again, the master waits for each lessee's *inventory*,
-//! the list of attempts that it still holds. The tests send it with `list_held`. After
-//! `FOREMAN_GRACE`, the master gives up on an absent foreman and journals a `Cleared` record.
-//!
-//! Prefixes such as `m7_` name the tested guarantee in `docs/reference/guarantees.md`.
+//! Tasks may still be running at a lessee. So before leasing old tasks again, the master waits for
+//! each lessee's inventory. The tests send it with `list_held`. After `FOREMAN_GRACE`, the master
+//! gives up on an absent foreman and journals a `Cleared` record.
 
 use muster_master::MasterEvent;
 use muster_proto::limits::FOREMAN_GRACE;

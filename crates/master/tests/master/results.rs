@@ -1,6 +1,5 @@
 //! Tests of how the master handles reported results. Each task must get exactly one outcome, even
-//! if results are duplicated or late. Also covers retries, and aborting unusually slow attempts
-//! (stragglers).
+//! if results are duplicated or late. Also covers retries, and aborting stragglers.
 //!
 //! `template(2)` returns task settings that allow two retries. `attempt_no(1, 2)` is a task's
 //! second attempt in epoch 1, that is, before any restart of the master. `finish(.., &[1, 2])`

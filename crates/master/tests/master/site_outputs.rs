@@ -1,9 +1,8 @@
-//! Tests for site outputs: files that the foreman retains at the site that produced them, instead
-//! of sending them to the master.
+//! Tests for site outputs.
 //!
 //! In most tests, task 1 has produced a site output at the foreman `holder`, and task 2, the
 //! *reader*, needs that file as its input. An attempt is a pair of a task id and
-//! `attempt_no(epoch, n)`, where the epoch grows when the master restarts.
+//! `attempt_no(epoch, n)`.
 
 use muster_master::MasterEvent;
 use muster_proto::limits::{FOREMAN_GRACE, SITE_OUTPUT_GRACE, UNNEEDED_GRACE};

@@ -1,7 +1,5 @@
-//! Tests for speculative runs: if the user enables them, a slow task (a straggler) is started a
-//! second time on another worker. Otherwise, a straggler is aborted and retried.
-//!
-//! The prefix `s1_` refers to guarantee S1 in `docs/reference/guarantees.md`.
+//! Tests for speculative runs: if the user enables them, a straggler is started a second time on
+//! another worker. Otherwise, a straggler is aborted and retried.
 
 use muster_proto::limits::WORKER_GRACE;
 use muster_proto::outcome::Loss;

@@ -1,5 +1,4 @@
-//! Tests for the master's table of submits. A submit is a group of tasks with a common key and
-//! shared limits. A *row* is a task's position in its submit, counted from 0.
+//! Tests for the master's table of submits.
 //!
 //! Several frames can add tasks to one submit. A frame with `begins` starts the submit afresh, and
 //! attaches a note to it.

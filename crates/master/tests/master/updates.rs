@@ -37,7 +37,7 @@ fn held_tasks_survive_a_restart_and_create_no_demand() {
     harness.submit_tasks(template(0), 3);
     update(&mut harness, TaskChanges::default(), Some(true));
     let mut harness = harness.restart();
-    // A pool starts workers for waiting tasks (the demand). It connects like a user.
+    // A pool connects like a user.
     let pool = harness.add_user();
     harness.receive(pool, muster_proto::wire::PoolCapacity { workers: 5 });
     assert!(

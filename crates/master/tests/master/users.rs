@@ -2,9 +2,9 @@
 //! and a task's history.
 //!
 //! `submit(user, 1, template(0), 3)` sends request number 1, with three tasks that allow no
-//! retries. `take_gated_frames` pairs each frame with the journal position (LSN) that must be on
-//! disk before the frame is sent. `watch` and `cancel` take inclusive ranges of task ids, and
-//! `deliver` is the user's acknowledgement of outcomes.
+//! retries. `take_gated_frames` pairs each frame with the LSN that must be on disk before the frame
+//! is sent. `watch` and `cancel` take inclusive ranges of task ids, and `deliver` is the user's
+//! acknowledgement of outcomes.
 
 use muster_proto::limits::UNNEEDED_GRACE;
 use muster_proto::limits::{EXPLAINED_MAX, OUTCOMES_OUT_MAX};

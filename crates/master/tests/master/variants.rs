@@ -2,11 +2,8 @@
 //! is an instruction set version, such as x86-64-v3.
 //!
 //! Automatic allocation adjusts resources to the measured usage, once five tasks have finished. A
-//! *second try* is an automatic rerun after a task exceeded its memory or hit an illegal
-//! instruction (signal 4). In both cases the master sends the worker a new *template*: the numbered
-//! set of task settings that includes the resources.
-//!
-//! The prefix `m14_` refers to `docs/reference/guarantees.md`.
+//! second try is an automatic rerun after a task exceeded its memory or hit an illegal instruction
+//! (signal 4). In both cases the master sends the worker a new template.
 
 use std::sync::Arc;
 

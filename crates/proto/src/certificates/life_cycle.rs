@@ -87,8 +87,7 @@ pub struct RenewalAttempts {
     failures: u32,
     /// The time of the last attempt.
     at_ms: u64,
-    /// The version of the trust list (the trusted authorities and revoked keys) at the last
-    /// attempt.
+    /// The version of the trust list at the last attempt.
     trust: u64,
 }
 

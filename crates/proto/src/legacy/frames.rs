@@ -1,8 +1,7 @@
 //! The frame formats of wire versions 1 to 8. Payloads are encoded as tuples of their fields.
 //!
-//! A wire version applies to a whole connection, whereas a *schema* number identifies the payload
-//! format of one kind of frame. For example, version 8 uses schema 7 for `Offer` and schema 4 for
-//! `Assign`. Version 1 uses schema 1 for every kind.
+//! Version 8 uses schema 7 for `Offer` and schema 4 for `Assign`. Version 1 uses schema 1 for every
+//! kind.
 //!
 //! All schemas can be decoded, but frames are encoded only for version 8 (`LAST_VERSION`) or
 //! version 1.

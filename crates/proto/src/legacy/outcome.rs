@@ -2,9 +2,8 @@
 //!
 //! The types here convert to and from the current types, which are imported as `model`.
 //!
-//! Independently of the wire version, the payload of each frame or journal record has its own
-//! format number, its *schema*. In schema 7, a payload that contains results is followed by a list
-//! of extra measurements, one entry per result. Earlier schemas lack that list.
+//! In schema 7, a payload that contains results is followed by a list of extra measurements, one
+//! entry per result. Earlier schemas lack that list.
 
 use std::sync::Arc;
 

@@ -15,7 +15,7 @@ use crate::task::{
 };
 use crate::{Digest, RelPath, Resources, Span, TaskId};
 
-/// The earlier form of [`model::Template`], the settings that many tasks share.
+/// The earlier form of [`model::Template`].
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Template {
     command: Command,

@@ -1,4 +1,4 @@
-//! Sums up core time (run time multiplied by requested cores) for each submitter.
+//! Sums up core time for each submitter.
 
 use std::collections::BTreeMap;
 

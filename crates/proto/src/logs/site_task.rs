@@ -48,7 +48,7 @@ pub struct SiteTask {
     #[serde(skip_serializing_if = "is_default")]
     pub is_cancelled: bool,
     /// The project's master, or `None` if an earlier release wrote the line. The site imports such
-    /// old lines once into its usage ledger, the table of who has used how much core time.
+    /// old lines once into its usage ledger.
     #[serde(skip_serializing_if = "is_default")]
     pub master: Option<MasterId>,
     /// The batch job time that the site has paid for since the previous line of this kind. `None`

@@ -11,7 +11,7 @@ use crate::task::{Argv, Template};
 use crate::text::error_excerpt::ErrorExcerpt;
 use crate::time::Span;
 
-/// Describes a task: where it is while it is open (unfinished), and its result afterwards.
+/// Describes a task: where it is while it is open, and its result afterwards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskRecord {
     pub task: TaskId,

@@ -1,8 +1,5 @@
 //! Extra data that the event log stores for each finished task, so that the simulator can replay
 //! the task: its files, predecessors and scheduling settings.
-//!
-//! A predecessor is a task that this task waited for. A producer is a predecessor whose outputs
-//! this task read. The template holds the settings and inputs that all tasks of a submit share.
 
 use std::cmp::Reverse;
 

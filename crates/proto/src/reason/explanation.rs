@@ -51,7 +51,7 @@ pub enum Explanation {
 
 /// Where a task is, or why it waits. New variants must be appended.
 ///
-/// A `child` is a worker or foreman directly below the master. It is `None` if it has left.
+/// A `child` is `None` if it has left.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CurrentState {
@@ -150,7 +150,7 @@ pub enum TaskEnd {
     Cancelled,
 }
 
-/// The process that keeps a site output, which is an output that is not sent to the user.
+/// The process that keeps a site output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FileKeeper {

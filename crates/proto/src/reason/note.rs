@@ -1,8 +1,5 @@
 //! The notes and warnings in status replies, worker lists and pool reports.
 //!
-//! A child is a worker or foreman below the sender. A pool starts workers as batch jobs or over
-//! ssh. An in-place task runs in the user's own directory instead of a sandbox.
-//!
 //! A note is sent as a `Sentence`. That is either the typed `Note`, or only its text if the sender
 //! runs a different release.
 

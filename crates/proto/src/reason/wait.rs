@@ -1,6 +1,6 @@
 //! The reasons why an unfinished task is not running.
 //!
-//! Most reasons concern the master's children: the workers and foremen that are connected to it.
+//! Most reasons concern the master's children.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,8 +8,7 @@ use super::Restart;
 use crate::counted::Counted;
 use crate::{Capabilities, RelPath, Resources, Span, TaskId};
 
-/// Why a task waits at its master, and why no pool (which starts workers as batch jobs or over
-/// ssh) starts a worker for it.
+/// Why a task waits at its master, and why no pool starts a worker for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wait {
     pub cause: WaitCause,
@@ -62,10 +61,9 @@ pub enum WaitCause {
     NoFeatures { features: Vec<String>, is_call: bool },
     /// The sites that the task fits refuse to serve it. `is_call` is as in `NoFeatures`.
     NotServed { is_call: bool },
-    /// The workers that the task fits are quarantined, which means that they get no tasks for a
-    /// while because of failures. The earliest quarantine ends after `wait`.
+    /// The workers that the task fits are quarantined. The earliest quarantine ends after `wait`.
     Quarantined { wait: Span },
-    /// A user has drained (closed to new tasks) every host that the task fits.
+    /// A user has drained every host that the task fits.
     Drained,
     /// Every worker that the task fits will shut down before the task could finish.
     NoTime,

@@ -1,5 +1,5 @@
 //! The task options that can be changed after submission, for example with `muster update`. The
-//! options are stored in a `Template`, which holds the settings that many tasks share.
+//! options are stored in a `Template`.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,4 @@
 //! Destinations for outputs that are written to site storage instead of being sent to the master.
-//! Site storage is a named directory or bucket that a site makes available.
 
 use std::fmt;
 

@@ -1,5 +1,4 @@
-//! Overlays, which merge the outputs of a predecessor (a task that this task depends on) into this
-//! task's input directory.
+//! Overlays, which merge the outputs of a predecessor into this task's input directory.
 //!
 //! An overlay names three directories: `output`, `staging` and `target`. The predecessor's file
 //! `<output>/a.dat` arrives in the task's sandbox as `<staging>/a.dat`, and is then moved to

@@ -1,7 +1,6 @@
 //! The data that is added to a task after submission: its predecessors' outputs and its checkpoint.
 //!
-//! If task B reads an output of task A, then A is the producer, and the output is a `MadeInput` of
-//! B. A producer may return its small outputs together in archives.
+//! A producer may return its small outputs together in archives.
 //!
 //! A task with a checkpoint interval is interrupted whenever that interval has passed, so that it
 //! saves its state. This is a *periodic stop*. The next attempt continues from the `Checkpoint`.

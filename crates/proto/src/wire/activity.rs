@@ -1,7 +1,6 @@
-//! The current activity that children (workers and foremen) report to their parents.
+//! The current activity that children report to their parents.
 //!
-//! A worker lists its tasks that are running or *staging* (transferring files). A foreman sends
-//! only totals for each site.
+//! A worker lists its tasks that are running or staging. A foreman sends only totals for each site.
 
 use serde::{Deserialize, Serialize};
 

@@ -31,8 +31,8 @@ pub struct Startable {
     /// The free resources of the workers that have most to spare. Excludes workers that are
     /// reserved for a waiting task.
     pub shapes: Vec<FreeShape>,
-    /// The templates (shared settings) whose tasks cannot use these workers despite enough free
-    /// resources, for example because the workers lack a feature or have too little time left.
+    /// The templates whose tasks cannot use these workers despite enough free resources, for
+    /// example because the workers lack a feature or have too little time left.
     pub unfit: Vec<TemplateId>,
 }
 

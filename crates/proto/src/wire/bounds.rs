@@ -1,8 +1,7 @@
 //! Checks decoded frames against their limits.
 //!
 //! A frame's length already bounds what decoding allocates. These checks also bound the work that a
-//! state machine does for one frame. Sizes are checked with a value's `weight`, which is an upper
-//! bound on its encoded size in bytes.
+//! state machine does for one frame. Sizes are checked with a value's `weight`.
 
 use crate::limits::{
     BATCH_MAX, BODY_BYTES_MAX, BUSIEST_MAX, ENVIRONMENT_MAX, EXCLUDED_BYTES_MAX, EXCLUDED_MAX,
@@ -236,8 +235,8 @@ impl Bounded for Submit {
                 && group.keys.len() == if has_keys { group.tasks.len() } else { 0 }
         };
         let mut tasks = self.templates().flat_map(|(_, tasks)| tasks);
-        // `rows` (the tasks' positions in the user's parameter table) and `amends` (the failed
-        // tasks that get new inputs) are optional, but must cover every task if present.
+        // `rows` and `amends` (the failed tasks that get new inputs) are optional, but must cover
+        // every task if present.
         //
         // A frame lists its tasks either in `tasks` or in `groups`, and cannot combine `groups`
         // with `begins` (a note that the client sends when it begins a submit).
@@ -257,8 +256,7 @@ impl Bounded for Submit {
 }
 
 impl Submit {
-    /// Whether each template (the settings that tasks share) fits in one journal record together
-    /// with its tasks.
+    /// Whether each template fits in one journal record together with its tasks.
     fn fits_a_record(&self) -> bool {
         self.templates().all(|(template, tasks)| {
             let bodies_bytes: usize = tasks.iter().map(TaskBody::weight).sum();

@@ -1,7 +1,6 @@
 //! Encodes and decodes frames, converting them for older peers where necessary.
 //!
-//! A frame is a header and a payload. Two numbers describe its format: the wire *version* is
-//! negotiated once per link, and the *schema* in the header identifies the format of this payload.
+//! A frame is a header and a payload.
 //!
 //! Since version 9, a payload can end with *tagged fields*, which are named and optional (see
 //! `crate::tagged`). Some kinds of frame always have them. The other kinds get them in a `Trailer`,

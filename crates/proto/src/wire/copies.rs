@@ -1,7 +1,6 @@
 //! The protocol for standbys, backups and fencing, which all deal with copies of a master's state.
 //!
-//! The primary is a project's active master. A standby is a second master that can take over,
-//! because the primary streams its journal and files to it. That stream is called a mirror. After a
+//! The stream of journal and files from the primary to a standby is called a mirror. After a
 //! takeover, the old primary must be stopped, which is called fencing.
 //!
 //! A message is `length u32` and a value in postcard. The dialer opens a stream with a
@@ -110,7 +109,7 @@ pub enum Reply {
 pub struct MirrorStart {
     /// The master whose state is mirrored.
     pub master: MasterId,
-    /// The primary's epoch, a counter that grows with each restart or takeover.
+    /// The primary's epoch.
     pub epoch: Epoch,
     /// The epoch of the last restore or takeover, when the master started from a copy of its state.
     /// Records from before that epoch may be missing, even if they were acknowledged.

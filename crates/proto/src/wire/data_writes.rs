@@ -1,5 +1,4 @@
-//! Requests to write outputs to site storage (a directory or bucket that a site makes available),
-//! and the rule for replacing a file there.
+//! Requests to write outputs to site storage, and the rule for replacing a file there.
 
 use serde::{Deserialize, Serialize};
 
@@ -63,8 +62,8 @@ pub struct FileVersion {
     pub task: TaskId,
     /// The last task that had been submitted when the file was written.
     pub last_task: TaskId,
-    /// The order in which the master accepted results: its epoch, which grows with each restart,
-    /// and a number that grows within the epoch.
+    /// The order in which the master accepted results: its epoch, and a number that grows within
+    /// the epoch.
     pub order: (Epoch, u64),
 }
 

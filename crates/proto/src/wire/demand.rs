@@ -1,5 +1,4 @@
-//! Summaries of waiting tasks. Pools, which start workers as batch jobs or over ssh, use them to
-//! decide which workers to start.
+//! Summaries of waiting tasks. Pools use them to decide which workers to start.
 
 use serde::{Deserialize, Serialize};
 

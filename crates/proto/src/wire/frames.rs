@@ -1,8 +1,8 @@
 //! Lists all frames (the messages of the wire protocol), and defines the core payloads.
 //!
-//! Tasks flow from a parent (master or foreman) to its children (foremen or workers). A child
-//! announces its capacity with `Offer`, receives tasks with `Assign`, and returns their results
-//! with `Reports`, which the parent confirms with `Ack`.
+//! Tasks flow from a parent to its children. A child announces its capacity with `Offer`, receives
+//! tasks with `Assign`, and returns their results with `Reports`, which the parent confirms with
+//! `Ack`.
 //!
 //! A user adds tasks to a master with `Submit`, subscribes to them with `Watch`, receives
 //! `Outcomes`, and confirms these with `Delivered`.
@@ -132,7 +132,7 @@ frames! {
     Inventory = 7,
     /// Reports started attempts, if the parent needs them to detect stragglers or to pace starts.
     Started = 8,
-    /// Templates (settings shared by many tasks) that will not be referred to again.
+    /// Templates that will not be referred to again.
     RetireTemplates = 9,
     /// Tells a child which result files to keep and which to release.
     RetainFiles = 10,
@@ -154,8 +154,7 @@ frames! {
     Pools = 18,
     /// A master has started from a copy of its state. Since version 9.
     CopyStarted = 19,
-    /// The epoch that a master needs after a takeover. An epoch is a counter that grows with each
-/// restart or takeover. Since version 9.
+    /// The epoch that a master needs after a takeover. Since version 9.
     RaiseEpoch = 20,
     /// Asks a child to checkpoint attempts, if possible, and give them back. Since version 9.
     Vacate = 21,
@@ -255,8 +254,7 @@ frames! {
     DataWritten = 72,
     /// The paths of inputs that come from site storage. Since version 10.
     DataPaths = 73,
-    /// Changes a site's reserve: the waiting tasks that the site may start while its master is
-/// unreachable. Since version 12.
+    /// Changes a site's reserve. Since version 12.
     Reserve = 74,
     /// Withdraws all reserves before a master is stopped. Since version 12.
     WithdrawReserves = 75,
@@ -284,8 +282,7 @@ pub struct Hello {
     pub release: String,
 }
 
-/// The capacity of a child: the number of workers of each shape (cores, memory, disk and GPUs).
-/// Replaces the previous offer.
+/// The capacity of a child: the number of workers of each shape. Replaces the previous offer.
 ///
 /// A child that is shutting down sends an offer without shapes, so that it gets no new tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -299,8 +296,7 @@ pub struct Offer {
     /// The Muster capabilities that the child supports. A foreman lists a capability only if the
     /// foreman itself and at least one of its children support it.
     pub capabilities: Capabilities,
-    /// The workers that have features, which are labels that a task can require. Identical workers
-    /// are listed once.
+    /// The workers that have features. Identical workers are listed once.
     pub featured: Vec<crate::features::FeaturedWorker>,
     /// The sites of the foremen below the sender, at any depth.
     pub sites: Vec<String>,
@@ -624,7 +620,7 @@ pub enum SubmitRefusal {
     /// exist.
     #[error("an input file or a task that they depend on is missing at the master")]
     MissingFile,
-    /// The master would have more than this number of open (unfinished) tasks.
+    /// The master would have more than this number of open tasks.
     #[error("they would exceed the master's limit of {0} open tasks (--max-open-tasks)")]
     TooManyTasks(u64),
     /// The open tasks would take more than this many bytes of memory.

@@ -89,8 +89,8 @@ pub struct Overview {
     pub at_ms: u64,
     /// The master's status, without replies from foremen or links to workers.
     pub status: StatusReply,
-    /// The progress of submits (groups of tasks that were submitted together), ordered by task id.
-    /// Lists the oldest unfinished submits and the most recent submits.
+    /// The progress of submits, ordered by task id. Lists the oldest unfinished submits and the
+    /// most recent submits.
     pub submits: Vec<SubmitProgress>,
     /// A sample of the master's queues of waiting tasks: the first few in scheduling order, then a
     /// few further queues that are blocked.

@@ -65,8 +65,8 @@ pub struct JobEnded {
     /// Whether the worker could foresee the end, because it knew its job's time limit. The master
     /// can then compare that limit with other workers' limits to find a longer job.
     pub was_foreseen: bool,
-    /// Whether the job's pool (the component that submitted it) may request a larger job: one with
-    /// more time or memory, whichever ran out.
+    /// Whether the job's pool may request a larger job: one with more time or memory, whichever ran
+    /// out.
     pub may_grow: bool,
     /// The number of attempts of all masters that were running in the job.
     pub running: u32,

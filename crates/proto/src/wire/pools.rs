@@ -1,4 +1,4 @@
-//! Status reports about pools. A pool starts workers as batch jobs or over ssh.
+//! Status reports about pools.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,4 @@
-//! Frames for reserves. A reserve is a set of waiting tasks that a site may start while its master
-//! is unreachable, so that the site keeps working (guarantee F8).
+//! Frames for reserves, which keep a site working (guarantee F8).
 //!
 //! The site's foreman offers to hold a reserve with `ReserveOffer`. The master then adds and
 //! withdraws tasks with `Reserve` frames.
@@ -35,8 +34,7 @@ pub struct ReserveOffer {
     pub pools: Vec<PoolLimit>,
 }
 
-/// The maximum size of a pool, a group of workers that are started as batch jobs or over ssh. A
-/// resource is `None` if the pool does not specify it.
+/// The maximum size of a pool. A resource is `None` if the pool does not specify it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolLimit {
     /// The number of workers, including connected workers.
@@ -58,8 +56,7 @@ pub struct PoolLimit {
 pub struct Reserve {
     /// The master that owns the tasks.
     pub master: MasterId,
-    /// The master's epoch, a counter that grows with each restart. The site rejects the frame if it
-    /// has seen a higher epoch.
+    /// The master's epoch. The site rejects the frame if it has seen a higher epoch.
     pub epoch: Epoch,
     /// If false, the site drops the whole reserve and does not restart lost tasks on its own.
     pub is_enabled: bool,
@@ -75,7 +72,7 @@ pub struct Reserve {
 /// Tasks for a reserve, with all their templates. Also a part of the foreman's journal format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReserveBatch {
-    /// The templates (shared settings) that the tasks refer to.
+    /// The templates that the tasks refer to.
     pub templates: BTreeMap<TemplateId, Arc<Template>>,
     /// The tasks, in scheduling order.
     pub tasks: Vec<Assigned>,

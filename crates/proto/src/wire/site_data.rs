@@ -1,5 +1,4 @@
-//! Requests for input files in site storage: named directories or buckets that a foreman makes
-//! available.
+//! Requests for input files in site storage.
 
 use serde::{Deserialize, Serialize};
 

@@ -26,7 +26,7 @@ pub struct Status {}
 /// The status of a master, foreman or worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StatusReply {
-    /// A master's epoch, a counter that grows with each restart; 0 at a foreman.
+    /// A master's epoch; 0 at a foreman.
     pub epoch: u32,
     /// Resident memory of the process, filled in by its driver.
     pub rss_bytes: u64,
@@ -298,7 +298,7 @@ impl StandbyStatus {
 pub struct LinkStatus {
     /// The process at the other end of the link.
     pub peer: Peer,
-    /// Whether the peer is a child: a worker or foreman directly below this process.
+    /// Whether the peer is a child.
     pub is_below: bool,
     /// The number of single-core tasks that the peer can run concurrently.
     pub slots: u32,
@@ -375,7 +375,7 @@ impl FileStatistics {
 pub struct SiteStatus {
     /// The foreman's identity.
     pub peer: Peer,
-    /// The number of children: the workers and foremen connected directly below this foreman.
+    /// The number of children.
     pub below: u64,
     /// The number of single-core tasks that the children can run concurrently.
     pub slots: u64,

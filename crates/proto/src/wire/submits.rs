@@ -1,5 +1,5 @@
-//! Frames with which users look up their own submits. A submit is a group of tasks that were
-//! submitted together. Also defines `CallingTask`, for clients that run inside a task.
+//! Frames with which users look up their own submits. Also defines `CallingTask`, for clients that
+//! run inside a task.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,7 @@
 //! Frames that decide which master wins when several masters run from copies of the same state.
 //!
-//! Each master has an epoch, a counter that grows with each restart, and normally the higher epoch
-//! wins. But a master that is restored from an old backup may have a lower epoch than the master
-//! that it should replace.
+//! Normally the higher epoch wins. But a master that is restored from an old backup may have a
+//! lower epoch than the master that it should replace.
 //!
 //! A master that was told to take over therefore reports how long ago it started. Suppose that it
 //! says 10 seconds, and a foreman has known the other master for an hour. The takeover is then the

@@ -26,7 +26,7 @@ pub struct QueueInfo {
     pub owner: Option<String>,
 }
 
-/// The number and memory use of open (unfinished) tasks.
+/// The number and memory use of open tasks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueSize {
     /// The number of tasks.

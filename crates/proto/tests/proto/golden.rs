@@ -1,9 +1,8 @@
 //! Checks wire encodings against `tests/golden/`, which has one line of hexadecimal for each
 //! sample.
 //!
-//! Peers negotiate a wire version per link, and each frame's header has a schema number for the
-//! format of its payload. Golden files are named after the frame's kind and schema. Messages of the
-//! file transfer ("bulk") protocol begin with a four-byte length, which `[4..]` skips.
+//! Golden files are named after the frame's kind and schema. Messages of the file transfer ("bulk")
+//! protocol begin with a four-byte length, which `[4..]` skips.
 //!
 //! `MUSTER_GOLDEN=write` creates missing files, but never changes an existing file.
 

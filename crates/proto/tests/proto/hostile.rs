@@ -2,8 +2,8 @@
 //! bypasses a limit.
 //!
 //! A frame's header holds the payload's length (bytes 0 to 3), the frame's kind (4 and 5) and its
-//! schema (6 and 7), which is the version of the payload format. A file transfer ("bulk") message
-//! starts with only a four-byte length, which the tests skip with `[4..]`.
+//! schema (6 and 7). A file transfer ("bulk") message starts with only a four-byte length, which
+//! the tests skip with `[4..]`.
 
 use std::sync::Arc;
 
@@ -33,8 +33,8 @@ fn allocation_limit(payload: usize) -> usize {
     64 * payload + (64 << 10)
 }
 
-/// Checks the decoding of `payload` under up to three schemas (payload format versions): the oldest
-/// and the two newest that `kind` has.
+/// Checks the decoding of `payload` under up to three schemas: the oldest and the two newest that
+/// `kind` has.
 fn check_decoding(kind: FrameKind, payload: &[u8]) {
     let headers =
         (1..=9).map(|schema| Header::read(header_bytes(payload.len() as u32, kind as u16, schema)));

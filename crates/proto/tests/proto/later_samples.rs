@@ -1,4 +1,4 @@
-//! Sample frames for the golden-file tests, covering schemas (payload format versions) 6 to 9.
+//! Sample frames for the golden-file tests, covering schemas 6 to 9.
 
 use std::sync::Arc;
 

@@ -1,5 +1,4 @@
-//! Samples and encoding tests for reserves: waiting tasks that a site may start while its master is
-//! unreachable.
+//! Samples and encoding tests for reserves.
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{

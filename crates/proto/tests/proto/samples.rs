@@ -1,8 +1,8 @@
 //! A sample of every frame, for the tests that compare encodings with golden files. Most values
 //! are arbitrary.
 //!
-//! A *schema* is a numbered revision of a frame's payload format. `samples` returns the basic
-//! samples, and functions such as `schema_2_samples` cover what a later schema added.
+//! `samples` returns the basic samples, and functions such as `schema_2_samples` cover what a later
+//! schema added.
 
 use std::sync::Arc;
 

@@ -1,10 +1,10 @@
-//! Places stored files (*objects*) in a task's sandbox, by copying or hard-linking them.
+//! Places objects in a task's sandbox, by copying or hard-linking them.
 //!
 //! An object must match its digest before a task gets it. Hashing is slow, so it is skipped if
 //! either of these shows that the file is unchanged since it was last hashed:
 //!
-//! - The file's *seal*: a special modification time, set after hashing, that any write replaces.
-//! - The file's *stamp*: its metadata, which this process remembers after hashing.
+//! - The file's seal.
+//! - The file's stamp.
 
 use crate::publish::close;
 use crate::sparse::SparseWriter;

@@ -7,7 +7,7 @@
 //! A file that no record refers to yet may be unsynced, so a power cut can damage it. After a
 //! restart such a file is *distrusted*: the store verifies it before reporting it as present.
 //!
-//! Small files may be packed into shared *segment* files. `locate` returns `Some` only for them.
+//! Small files may be packed into shared segments. `locate` returns `Some` only for them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

@@ -2,9 +2,7 @@
 //!
 //! For example, a foreman downloads the data from a URL, and gets the proofs from its master.
 //!
-//! The data is divided into 16 KiB *groups*, the leaves of the file's BLAKE3 hash tree. The proofs
-//! are the tree's parent nodes, each a *pair* of child hashes. In the stream, each pair precedes
-//! the groups that it verifies.
+//! In the stream, each pair precedes the groups that it verifies.
 
 use std::ops::Range;
 

@@ -1,7 +1,4 @@
 //! Lists the objects in a content store, for the scan at worker startup.
-//!
-//! An object is the contents of one file, identified by its digest. It is stored either as a
-//! separate file or, if it is small, packed with other objects into a *segment* file.
 
 use std::collections::BTreeMap;
 use std::fs::{self, ReadDir};

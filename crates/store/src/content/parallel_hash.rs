@@ -103,7 +103,7 @@ fn for_each_range<T: Send>(
     in_parallel(&Vec::from_iter(ranges), threads, |range| work(range.clone())).into_iter().collect()
 }
 
-/// Reads a file range and returns the hash of each group, a 16 KiB leaf of the BLAKE3 hash tree.
+/// Reads a file range and returns the hash of each group.
 fn hash_range(
     file: &File,
     range: Range<u64>,

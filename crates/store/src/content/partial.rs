@@ -1,9 +1,8 @@
 //! Files that arrive in parts, in any order, over several transfers if necessary.
 //!
-//! A file is divided into groups of 16 KiB, each made of 1 KiB BLAKE3 chunks. `partial/<digest>`
-//! holds the groups at their offsets, and `partial/<digest>.pairs` holds the hash pairs (the inner
-//! nodes of the hash tree) that verify them. Only verified data is written. After a crash, the next
-//! transfer checks which groups are present.
+//! `partial/<digest>` holds the groups at their offsets, and `partial/<digest>.pairs` holds the
+//! hash pairs that verify them. Only verified data is written. After a crash, the next transfer
+//! checks which groups are present.
 //!
 //! Another process could modify data after it was verified. So the complete file is hashed again
 //! before use, unless its metadata and an inotify watch show that no other process has touched it.

@@ -1,7 +1,5 @@
-//! Reads parts of a stored file (an *object*), each with the hashes that prove that the part
-//! belongs to the file.
+//! Reads parts of an object, each with the hashes that prove that the part belongs to the file.
 //!
-//! BLAKE3 is a hash tree over 1 KiB chunks, in which each parent node is a pair of child hashes.
 //! The pairs between a part and the root prove that the part belongs to the digest.
 //!
 //! Large files are transferred with these proofs, in the bao format, in groups of 16 chunks. As a

@@ -1,5 +1,4 @@
-//! The on-disk format of segments, the append-only files that each hold many of a store's small
-//! objects.
+//! The on-disk format of segments.
 //!
 //! An entry consists of `MAGIC`, a four-byte little-endian length, a 32-byte digest and the
 //! contents. `crates/store/README.md` specifies the format.

@@ -1,9 +1,8 @@
 //! Lets a slot supervisor, the process that runs a worker's tasks, read small inputs and return
 //! small outputs without creating a store file for each.
 //!
-//! The worker owns the store, and packs small files into larger files called segments. The worker
-//! tells the supervisor where the inputs are in those segments. The supervisor returns the outputs
-//! in a message.
+//! The worker owns the store, and packs small files into segments. The worker tells the supervisor
+//! where the inputs are in those segments. The supervisor returns the outputs in a message.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};

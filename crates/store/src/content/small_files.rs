@@ -1,5 +1,4 @@
-//! Stores small objects either as entries in a segment (an append-only file that holds many
-//! objects) or as separate files.
+//! Stores small objects either as entries in a segment or as separate files.
 //!
 //! Only the daemon that owns a store writes segments. Other processes, such as `muster` commands
 //! and slot supervisors, may add separate files of any size, so readers must accept both forms.

@@ -49,8 +49,7 @@ impl ContentStore {
     /// Imports a file from the store in the directory `other_root`. During a copy, `on_progress` is
     /// called periodically.
     ///
-    /// The file is verified by hashing. A hard-linked file is not hashed if it is sealed, that is,
-    /// marked as unchanged since its last verification.
+    /// The file is verified by hashing. A hard-linked file is not hashed if it is sealed.
     ///
     /// # Errors
     /// Returns [`ContentError::Absent`] if the other store has no readable file of this length, and

@@ -1,4 +1,4 @@
-//! Tests of the content store, which holds files (objects) named by their digest.
+//! Tests of the content store, which holds objects named by their digest.
 //!
 //! `import` copies a file into the store, `adopt` moves a file into the store, and `checkout` links
 //! or copies an object out of the store.

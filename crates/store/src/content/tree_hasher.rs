@@ -1,8 +1,7 @@
 //! Hashes a file while it is written, and keeps its BLAKE3 hash tree.
 //!
 //! The tree is needed to send the file in verified parts, so keeping it saves reading the file
-//! again. The file is split into 16 KiB pieces, called groups, which are the tree's leaves. Each
-//! inner node is stored as a pair: the hashes of its two children.
+//! again.
 
 use std::io::Write;
 use std::ops::RangeInclusive;

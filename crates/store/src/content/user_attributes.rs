@@ -1,13 +1,11 @@
-//! Gives stored files (*objects*) the permissions and modification time of the user's original
-//! file.
+//! Gives objects the permissions and modification time of the user's original file.
 //!
 //! A task reads a large input directly from the store, through an overlay mount that redirects
 //! writes. The stored file must therefore have the original file's attributes.
 //!
-//! A seal marks a stored file as verified. Normally the seal is a special modification time, but
-//! these objects must keep the user's time. Their seal is therefore an extended attribute (xattr),
-//! derived from the digest, mode and modification time. A write changes the time and thereby breaks
-//! the seal.
+//! Normally the seal is a special modification time, but these objects must keep the user's time.
+//! Their seal is therefore an extended attribute (xattr), derived from the digest, mode and
+//! modification time. A write changes the time and thereby breaks the seal.
 //!
 //! The task gets its own copy of the input if the file system has no xattrs. It also gets a copy if
 //! the object already has the attributes of another original with the same contents.

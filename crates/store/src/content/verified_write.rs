@@ -1,8 +1,7 @@
 //! Verifies an incoming stream of file parts, and writes them into a partially received file.
 //!
-//! A file's BLAKE3 digest is the root of a hash tree. Each inner node is a *pair* of child hashes,
-//! and each leaf is a *group* of 16 KiB of data. The stream's items are these nodes in pre-order,
-//! so the first item can be checked against the digest, and every other item against its parent.
+//! The stream's items are the hash tree's nodes in pre-order, so the first item can be checked
+//! against the digest, and every other item against its parent.
 //!
 //! Groups are written to the file itself, and pairs to a separate *proof file*.
 

@@ -1,8 +1,8 @@
 //! Writes files into the store, and removes the temporary files that dead processes left behind.
 //!
 //! Data first goes to a temporary file. Publishing renames that file to its digest, which makes it
-//! visible to readers as an *object*. A small file may instead be buffered in memory and appended
-//! to a *segment*, a file that holds many small objects.
+//! visible to readers as an object. A small file may instead be buffered in memory and appended to
+//! a segment.
 
 use std::ffi::OsStr;
 use std::fs::{DirBuilder, File, Permissions};

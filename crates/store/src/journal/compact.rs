@@ -1,9 +1,8 @@
-//! Journal compaction: writes a new set of segment files (a generation) that replaces all earlier
-//! segments.
+//! Journal compaction: writes a new generation that replaces all earlier segments.
 //!
-//! The manifest is the file that says which generation is current. It switches to the new segments
-//! only when they are durable, and the old segments are removed only when that switch is durable. A
-//! crash at any moment therefore leaves a complete journal.
+//! The manifest switches to the new segments only when they are durable, and the old segments are
+//! removed only when that switch is durable. A crash at any moment therefore leaves a complete
+//! journal.
 //!
 //! [`Journal::rewrite`] compacts synchronously. A [`Compaction`] reads and writes in another thread
 //! while the journal stays in use.

@@ -1,5 +1,4 @@
-//! The on-disk format of a journal: file headers, record frames and file names. A journal consists
-//! of segment files, which hold the records, and a manifest that names the valid segments.
+//! The on-disk format of a journal: file headers, record frames and file names.
 //! `crates/store/README.md` specifies the format.
 
 use std::io;
@@ -20,8 +19,8 @@ pub(super) struct FileHeader {
     /// In a segment, the segment's number, counted from 1. In the manifest, the last segment's
     /// number.
     pub(super) number: u64,
-    /// A record number (log sequence number, LSN). A segment stores the number of its first record.
-    /// The manifest stores the number of the last record that was durable when it was written.
+    /// An LSN. A segment stores the number of its first record. The manifest stores the number of
+    /// the last record that was durable when it was written.
     pub(super) lsn: Lsn,
 }
 

@@ -81,7 +81,7 @@ impl Iterator for Records {
 /// A cursor that reads a journal from its first record.
 pub(super) struct Replay {
     dir: PathBuf,
-    /// The contents of the manifest, the file that says which segments are valid.
+    /// The contents of the manifest.
     pub(super) manifest: FileHeader,
     /// The segment being read.
     pub(super) segment: SegmentReader,

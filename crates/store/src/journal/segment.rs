@@ -1,5 +1,4 @@
-//! Writes a journal's segment files, which hold the records, and the manifest that names the valid
-//! segments. Each compaction writes a new set of segments, called a generation.
+//! Writes a journal's segment files and the manifest.
 
 use std::fs::{File, OpenOptions};
 use std::io;

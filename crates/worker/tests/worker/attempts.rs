@@ -1,11 +1,8 @@
 //! Tests of attempts at a four-core worker, from assignment to result.
 //!
-//! - `first(n)` is the first attempt at task `n`.
-//! - `attempt_no(epoch, n)` is attempt `n` in an epoch, which increases when the master restarts.
+//! - `attempt_no(epoch, n)` is attempt `n` in an epoch.
 //! - `template(4, &[1, 2])` describes tasks that need four cores and the sample inputs 1 and 2.
 //! - `summarize_reports` returns the pair (finished attempts, lost attempts).
-//!
-//! The prefix `s1_` refers to a guarantee in `docs/reference/guarantees.md`.
 
 use std::sync::Arc;
 

@@ -1,6 +1,5 @@
 //! Tests that a checkpointing attempt saves its state when its worker shuts down (guarantee W1), or
-//! when it is vacated, that is, stopped so that it can continue on another worker (guarantee M13).
-//! `first(n)` is the first attempt at task `n`.
+//! when it is vacated (guarantee M13).
 
 use muster_proto::Span;
 use muster_proto::machine::Input;

@@ -242,8 +242,7 @@ pub fn success_after(wall: Span, outputs: Vec<ReturnedFile>) -> AttemptEnd {
     AttemptEnd::Ran(Arc::new(ran))
 }
 
-/// Returns a template (the settings that tasks share) that requests `cores` cores and the numbered
-/// sample inputs `files`.
+/// Returns a template that requests `cores` cores and the numbered sample inputs `files`.
 pub fn template(cores: u32, files: &[u8]) -> Template {
     Template {
         inputs: files.iter().copied().map(input).collect(),

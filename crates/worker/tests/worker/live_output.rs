@@ -1,7 +1,6 @@
 //! Tests of a parent's requests for the output of a task that is still running.
 //!
-//! `first(n)` is the first attempt at task `n`, and `template(n, &[])` requests `n` of the worker's
-//! four cores. A *run* is the execution of an attempt in one of the worker's slots.
+//! `template(n, &[])` requests `n` of the worker's four cores.
 
 use muster_proto::wire::{
     Frame, OutputChunk, OutputSource, OutputUnavailable, ReadOutput, ReadOutputReply,

@@ -1,5 +1,5 @@
 //! Tests of the worker's state machine. Each test supplies inputs and checks the effects and the
-//! state.
+//! state. `first(n)` is the first attempt at task `n`.
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "only some frames matter here")]
 

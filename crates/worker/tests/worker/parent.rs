@@ -1,9 +1,8 @@
-//! Tests of the worker's link to its parent: reconnecting, resending results, and draining. On each
-//! new link, the worker sends an *offer* of its resources and an *inventory* of its attempts.
+//! Tests of the worker's link to its parent: reconnecting, resending results, and draining.
 //!
-//! `first(n)` is the first attempt at task `n`. The worker gives each attempt that it starts the
-//! next `RunId`. It has four cores, and `template(1, &[7])` describes tasks that need one core and
-//! sample file 7. `summarize_reports` returns the pair (finished attempts, lost attempts).
+//! The worker gives each attempt that it starts the next `RunId`. It has four cores, and
+//! `template(1, &[7])` describes tasks that need one core and sample file 7. `summarize_reports`
+//! returns the pair (finished attempts, lost attempts).
 
 use muster_proto::machine::{FetchResult, Input};
 use muster_proto::outcome::{Loss, ReturnedFile};

@@ -1,10 +1,9 @@
-//! Tests of slot queues. To avoid idle time between very short runs (executions of tasks), the
-//! worker queues further runs in a busy slot. The worker *recalls* a queued run that could start
-//! sooner in another slot.
+//! Tests of slot queues. To avoid idle time between very short runs, the worker queues further runs
+//! in a busy slot. The worker recalls a queued run that could start sooner in another slot.
 //!
-//! `first(n)` is the first attempt at task `n`, and `template(1, &[9])` requests one core and
-//! input file 9. `end_run(run, None)` confirms that a run was recalled before it started.
-//! `summarize_reports` returns the pair (finished attempts, lost attempts).
+//! `template(1, &[9])` requests one core and input file 9. `end_run(run, None)` confirms that a run
+//! was recalled before it started. `summarize_reports` returns the pair (finished attempts, lost
+//! attempts).
 
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Loss};

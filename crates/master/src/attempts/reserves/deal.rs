@@ -1,8 +1,7 @@
 //! Journals changes to the reserves and sends them to the sites, once per tick.
 //!
-//! A *reserve* is a set of waiting tasks, called *entries*, that a site may start while the master
-//! is unreachable. A site requests a reserve, and the master answers whether the reserve is
-//! enabled. `ReserveSite` stores the request in `requested`, and the answer in `sent_enabled`.
+//! A site requests a reserve, and the master answers whether the reserve is enabled. `ReserveSite`
+//! stores the request in `requested`, and the answer in `sent_enabled`.
 
 use std::sync::Arc;
 
@@ -103,8 +102,7 @@ impl Attempts {
                 leases.build_assigned(variants, state.attempt(task, attempt_no), open_task)
             };
             let state = journal.state();
-            // Find the task's template (the settings that it shares with other tasks). It is either
-            // in the journal, or a variant: a copy that the master has adjusted.
+            // Find the task's template. It is either in the journal, or a variant.
             let journaled_template =
                 state.templates.get(&assigned.template).map(|shared| &shared.template);
             let template =
@@ -245,8 +243,7 @@ impl Reserves {
                     },
                     out,
                 );
-                // Resend the drain windows (periods in which hosts take no tasks), because the
-                // site's stored copy may be outdated.
+                // Resend the drain windows, because the site's stored copy may be outdated.
                 out.push(send_after(journal.last(), link, all_drains(journal.state())));
                 // A stopping master keeps the entries until the site confirms (see above). If the
                 // reserve is disabled for another reason, its entries are removed at once.

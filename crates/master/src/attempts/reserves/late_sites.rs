@@ -1,4 +1,4 @@
-//! Waits for *late* sites: those with a reserve that have not reported since the master was away.
+//! Waits for late sites.
 //!
 //! Such a site has probably been working, so the master neither repeats nor automatically cancels
 //! its tasks for a while. Other tasks are leased as usual. The master counts as having been away

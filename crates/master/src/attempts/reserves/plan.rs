@@ -78,7 +78,7 @@ pub(super) struct Planner<'a> {
     /// The number of entries at sites that are not planned, for example while disconnected.
     at_unplanned_sites: usize,
     sites_by_class: BTreeMap<ClassId, Rc<[ClassAtSite]>>,
-    /// The cached size in bytes of each template (the settings and inputs that tasks share).
+    /// The cached size in bytes of each template.
     template_sizes: BTreeMap<TemplateId, usize>,
 }
 

@@ -1,9 +1,7 @@
 //! Accounts for the tasks that a site started while the master was unreachable.
 //!
-//! To keep a site busy during an outage, the master gives the site's foreman (`child` in the code)
-//! a *reserve*: waiting tasks that it may start without a lease. Each *entry* of the reserve is one
-//! task, with an attempt number chosen in advance. When the site reports that it has started an
-//! entry, the master counts the entry as an ordinary attempt.
+//! When the site reports that it has started an entry, the master counts the entry as an ordinary
+//! attempt.
 
 use muster_proto::limits::AT_ONCE_MAX;
 use muster_proto::outcome::Loss;
@@ -149,8 +147,8 @@ impl Leases {
         if is_reserved {
             let task_state = self.tasks.or_default(task);
             // A new entry is counted in `returned`, the attempts that never started, so undo that.
-            // A restart of the master (a new epoch) resets the counters, so an older entry is
-            // instead added to `site_runs`, the starts without a lease.
+            // A restart of the master resets the counters, so an older entry is instead added to
+            // `site_runs`, the starts without a lease.
             if attempt.attempt_no.epoch == state.epoch {
                 task_state.returned = task_state.returned.saturating_sub(1);
             } else {

@@ -1,5 +1,4 @@
-//! Compacts segments, the append-only files that hold small objects. Compaction reclaims dead
-//! bytes, which belong to removed entries.
+//! Compacts segments. Compaction reclaims dead bytes, which belong to removed entries.
 //!
 //! A segment is emptied from its end: each step copies the last few live entries to the newest
 //! segment, syncs them, and truncates the old segment. Small steps need very little free space.

@@ -1,6 +1,5 @@
-//! Tests for segments, the append-only files that hold small objects. The main test compares them
-//! with an in-memory map under random disk errors and power cuts. Prefixes such as `x10_` name the
-//! tested guarantee in `docs/reference/guarantees.md`.
+//! Tests for segments. The main test compares them with an in-memory map under random disk errors
+//! and power cuts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -137,8 +136,8 @@ fn x10_contents_are_written_again_after_a_failed_sync_or_a_purge() {
 #[test]
 fn slot_finds_an_input_that_compactions_have_moved() {
     let dir = tempfile::tempdir().unwrap();
-    // The worker owns the store. A slot is a process that runs the worker's tasks. It is told an
-    // input's location only once, before the compactions move the input.
+    // The worker owns the store. A slot is told an input's location only once, before the
+    // compactions move the input.
     let worker = open(dir.path());
     let slot = ContentStore::open(dir.path()).unwrap();
     worker.store_all(&[1, 2, 3].map(sample_file)).unwrap();

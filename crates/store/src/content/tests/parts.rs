@@ -1,6 +1,5 @@
-//! Tests for files that are transferred in parts. A file is divided into *groups* of 16 KiB, which
-//! are the leaves of a hash tree. A part is a range of groups. It is sent with its proof: the pairs
-//! of sibling hashes that connect those groups to the tree's root.
+//! Tests for files that are transferred in parts. A part is a range of groups. It is sent with its
+//! proof.
 #![expect(clippy::single_range_in_vec_init, reason = "a list with one range of groups")]
 
 use std::io::Write;

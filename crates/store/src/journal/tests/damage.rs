@@ -1,8 +1,7 @@
 //! Tests that corrupt a journal on disk. Damage that a crash can cause (a torn tail) is truncated
 //! and reported. Any other damage makes opening fail, and leaves the files unchanged.
 //!
-//! Each record is stored as a frame (a header and the payload) in a segment file. One commit writes
-//! a batch of frames, so a crash can tear only the last batch.
+//! One commit writes a batch of frames, so a crash can tear only the last batch.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
