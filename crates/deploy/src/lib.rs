@@ -8,6 +8,14 @@
 //!
 //! Operations return the [`step::Step`]s that they have taken. Problems that do not stop an
 //! operation are reported at once as [`notice::Notice`]s. The commands print both.
+//!
+//! # Terms
+//!
+//! - A *federation* is the hosts that trust one signing key. Its *catalog* is the directory of
+//!   projects and sites. A *join token* is an invitation with which another host joins.
+//! - A *service* is a daemon that systemd or cron keeps running.
+//! - The *agent* is the `muster` process that commands such as `muster site add` start over ssh on
+//!   a site's login node.
 
 pub mod cluster;
 pub mod defaults;

@@ -1,5 +1,4 @@
-//! Lets commands on a foreman's host test, change and remove the site's pools (the batch jobs or
-//! ssh hosts on which the foreman starts workers).
+//! Lets commands on a foreman's host test, change and remove the site's pools.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

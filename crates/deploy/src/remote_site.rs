@@ -1,5 +1,4 @@
-//! Sets up and removes sites over ssh. The local command opens a session with an agent, which is a
-//! `muster` process that it starts on the site's login node.
+//! Sets up and removes sites over ssh. The local command opens a session with an agent.
 //!
 //! A session first makes sure that both ends run the same release (see `install`). After that, each
 //! request and each reply is one line of JSON (see `protocol`). The agent carries out the requests

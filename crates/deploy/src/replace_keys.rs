@@ -1,7 +1,6 @@
 //! Moves existing keys aside when a host joins a federation or restores a backup.
 //!
-//! A federation is a group of hosts that trust one signing key, `authority.key`. A host that joined
-//! by invitation has only its own credentials, and not the signing key.
+//! A host that joined by invitation has only its own credentials, and not the signing key.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,4 @@
-//! Finds the local files that a command mentions, so that they can be uploaded to its sandbox, the
-//! directory in which the task runs.
+//! Finds the local files that a command mentions, so that they can be uploaded to its sandbox.
 //!
 //! A file name can be a whole argument, the text after an `=`, an item of a comma-separated list,
 //! or a glob in a script. The CLI and Python's `map` share these rules. This module warns about
@@ -108,8 +107,8 @@ impl CommandFiles {
         search.found
     }
 
-    /// Returns the files that the command names only for `row`, the arguments of one task. For
-    /// example, `{}.bai` names such a file. The arguments themselves are not returned.
+    /// Returns the files that the command names only for `row`. For example, `{}.bai` names such a
+    /// file. The arguments themselves are not returned.
     ///
     /// `sandbox_row` is the same row with paths as the task sees them.
     pub fn files_of_row(

@@ -113,7 +113,7 @@ pub struct Ensemble {
     /// The number of tasks that a master already has. These tasks are ordered last.
     submitted_count: u64,
     dependencies: Vec<TaskDependency>,
-    /// The input files that come from predecessors, the tasks on which these tasks depend.
+    /// The input files that come from predecessors.
     passed_files: passed_files::PassedFiles,
     /// The tasks of earlier runs on which these tasks depend, directly or indirectly.
     steps: step_overlays::StepGraph,

@@ -1,4 +1,4 @@
-//! Prepares for `--in-place` tasks, which run in the user's directory instead of a sandbox.
+//! Prepares for `--in-place` tasks.
 //!
 //! A worker on another host may see a different directory under the same path. To detect this, the
 //! submitting command creates a *marker*: a private directory on the same file system, outside the

@@ -11,6 +11,9 @@
 //! inputs, or else *in place*, in the user's own directory. Its *predecessors* are the tasks that it
 //! depends on, and its *successors* depend on it.
 //!
+//! In `gzip {} ::: a b c`, the list after `:::` is a *source* of arguments, and the *placeholder*
+//! `{}` stands for each task's argument. A *step* is one command in a chain of dependent commands.
+//!
 //! # Where to change what
 //!
 //! - Placeholders, tables and `:::`: `arguments.rs` lists the steps.

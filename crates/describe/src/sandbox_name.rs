@@ -1,4 +1,4 @@
-//! Chooses the names of input files in the sandbox, the directory in which a task runs.
+//! Chooses the names of input files in the sandbox.
 //!
 //! A relative path within the current directory is kept: both `data/a.txt` and `./data/a.txt`
 //! become `data/a.txt` in the sandbox.

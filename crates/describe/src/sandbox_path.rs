@@ -1,5 +1,5 @@
-//! Parses user-supplied paths in the sandbox, the directory in which a task runs. Paths are
-//! strings in which [`os_text`] has escaped any bytes that are not UTF-8.
+//! Parses user-supplied paths in the sandbox. Paths are strings in which [`os_text`] has escaped
+//! any bytes that are not UTF-8.
 
 use muster_proto::{InvalidPath, RelPath, os_text};
 

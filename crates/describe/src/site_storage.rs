@@ -1,4 +1,4 @@
-//! Looks up inputs in site storage, a directory that a site's foreman makes available to tasks.
+//! Looks up inputs in site storage.
 
 use std::path::Path;
 use std::{fmt, io};

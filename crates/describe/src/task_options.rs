@@ -239,9 +239,8 @@ impl TaskOptions {
         }
     }
 
-    /// Builds the template (the settings that tasks share) from these options. The caller adds the
-    /// command, the files and a default category. If `in_place` is set, tasks run in that
-    /// directory.
+    /// Builds the template from these options. The caller adds the command, the files and a default
+    /// category. If `in_place` is set, tasks run in that directory.
     pub fn template(&self, hosts: TaskHosts, in_place: Option<InPlace>) -> Template {
         // Ignore `--jobs`, `--feature` and `--resource` if this command starts its own workers,
         // because those workers are already sized for `--jobs` and accept every task.

@@ -1,4 +1,4 @@
-//! Runs the jobs of a workflow, locally or on workers. A job is a shell command with its files.
+//! Runs the jobs of a workflow, locally or on workers.
 //!
 //! The caller receives job completions and signals as [`WorkflowJobEvent`]s on one channel.
 
@@ -64,7 +64,7 @@ pub struct JobFile {
 }
 
 impl WorkflowJob {
-    /// Creates a one-core job that prints one block (a part of a larger result) to standard output.
+    /// Creates a one-core job that prints one block to standard output.
     pub fn of_block(command: String, inputs: Vec<JobFile>, category: &str) -> WorkflowJob {
         WorkflowJob {
             command,

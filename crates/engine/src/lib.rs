@@ -11,6 +11,16 @@
 //! for messages. Every kind of workflow can resume after an interruption. The logic that needs no
 //! IO is in `muster-workflow` and `muster-sand`.
 //!
+//! # Terms
+//!
+//! - A *job* is a shell command with its files, such as one execution of a rule. A *block* is the
+//!   part of a larger result that one job computes.
+//! - A *project* has a separately running master, which outlives the workflow.
+//! - A *source* file is an input that no rule produces. A rule's *fingerprint* is a hash of its
+//!   definition.
+//! - A *read* is a short DNA sequence, and a *k-mer* is a sequence of k bases. Two reads are a
+//!   *candidate* pair if they share a k-mer.
+//!
 //! # Where to change what
 //!
 //! - When a Makeflow rule is up to date: `crates/workflow/src/makeflow/up_to_date.rs`.

@@ -1,6 +1,6 @@
-//! Finds and aligns overlapping *reads* (short DNA sequences), like the SAND genome assembly tools.
-//! There are three steps: `compress` packs the reads, `filter` finds pairs that may overlap, and
-//! `align` aligns those pairs.
+//! Finds and aligns overlapping reads, like the SAND genome assembly tools. There are three steps:
+//! `compress` packs the reads, `filter` finds pairs that may overlap, and `align` aligns those
+//! pairs.
 //!
 //! Filtering and alignment are divided into blocks, which are computed by local threads or by
 //! `muster` processes on workers. The results are written in block order.

@@ -11,6 +11,19 @@
 //! Unless it says otherwise, a function that takes a [`Client`] fails if the master cannot be reached
 //! or refuses the request, and a function that uses records fails if they cannot be read or written.
 //!
+//! # Terms
+//!
+//! - A *federation* is the hosts that trust one signing key. Its *catalog* is the directory of
+//!   projects and sites.
+//! - A resumed run *keeps* a task if it uses the task's earlier outcome, and *adopts* an unfinished
+//!   task if it waits for that task instead of submitting it again.
+//! - A *direct output* is a file that a local worker leaves in the command's temporary directory
+//!   instead of sending it to the master. An output is *unplaced* if it could not be written to its
+//!   local destination.
+//! - An application refers to a task by its *number* in the queue, and the master by its *id*. A
+//!   task may have a *key*, by which a restarted application gets an earlier task's result instead
+//!   of running it again.
+//!
 //! # Where to change what
 //!
 //! - Sending tasks and files: `submit/submit_ensemble.rs`, `connect/client/submits.rs`,

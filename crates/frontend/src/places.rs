@@ -39,7 +39,7 @@ pub struct ResultPlaces {
     pub(crate) protects_files: bool,
     /// Whether a failed transfer is an error. If not, it fails only the affected task.
     pub(crate) stops_at_errors: bool,
-    /// The directory in which local workers leave *direct* outputs, which bypass the master.
+    /// The directory in which local workers leave direct outputs.
     direct_dir: Option<PathBuf>,
     inner: Mutex<PlacementState>,
 }
@@ -48,7 +48,7 @@ pub struct ResultPlaces {
 struct PlacementState {
     /// When and where each task of the current batch of downloads was submitted.
     origins: HashMap<TaskId, TaskOrigin>,
-    /// Finds *deliveries*, the recorded downloads of earlier runs. Loaded lazily.
+    /// Finds the deliveries of earlier runs. Loaded lazily.
     deliveries: Option<DeliveryFinder>,
     /// The most recently written results.
     recent_results: HashMap<FileKey, WrittenResult>,

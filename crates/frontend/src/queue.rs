@@ -3,10 +3,6 @@
 //! `QueueConnection` runs a [`Client`](crate::Client) on its own thread. Callers exchange requests and finished
 //! tasks with it through [`QueueState`]. An outcome is acknowledged to the master only after the
 //! application has accepted it, so an application that was killed receives the outcome again.
-//!
-//! The application refers to a task by its *number* in the queue, and the master by its *id*. A task
-//! may have a *key*, by which a restarted application gets an earlier task's result instead of
-//! running it again.
 
 mod awaited;
 mod batches;

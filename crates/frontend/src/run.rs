@@ -2,9 +2,7 @@
 //!
 //! A command describes its tasks in a [`RunPlan`], lets a [`Resume`] remove the tasks that are
 //! already done, and gives the plan to a [`Run`]. Unfinished tasks of an earlier command are
-//! *adopted*: the run waits for them instead of submitting them again.
-//!
-//! A run keeps a *record* of its tasks and their results on this computer, for later commands.
+//! adopted.
 //!
 //! `muster submit` only submits tasks, `muster wait` only receives results, and `muster run` does
 //! both. A queue uses the same `Submitter` for its records, and the same `Delivery` for its results.

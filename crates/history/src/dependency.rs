@@ -1,4 +1,4 @@
-//! The dependencies of a run's tasks on earlier tasks, their *predecessors*.
+//! The dependencies of a run's tasks on their predecessors.
 
 use muster_proto::TaskId;
 use muster_proto::task::{Dependency, DependencyKind};

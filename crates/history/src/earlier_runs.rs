@@ -1,7 +1,5 @@
 //! The files that the earlier tasks of a study have read and written. A resume compares them with
 //! the current files, to decide which tasks to run again.
-//!
-//! A *fingerprint* is a digest that shows whether a file has changed.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

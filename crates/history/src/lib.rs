@@ -6,6 +6,10 @@
 //! 1, and an *id* at its master. A retry keeps the number, and gets a new id. A *study* is all work of
 //! one directory, and consists of *rows*.
 //!
+//! A *fingerprint* is a digest that shows whether a file has changed. A task's *identity* is a
+//! digest of its command and file names, by which it is matched across runs. A *delivery* is the
+//! download of one result file to a local path.
+//!
 //! Nothing here talks to a master. Callers pass a master's numbering and task states as data.
 //! Unless it says otherwise, a function fails only if the state directory cannot be found, read or
 //! written.

@@ -1,5 +1,5 @@
-//! The state of a *study*: all work that was submitted from one directory. `wait`, `retry`,
-//! `status`, `runs` and the resumes take the state of their tasks from here.
+//! The state of a study. `wait`, `retry`, `status`, `runs` and the resumes take the state of their
+//! tasks from here.
 //!
 //! 1. A *row* is an identity in a directory. Its *tries* are the tasks that any command submitted
 //!    for it.

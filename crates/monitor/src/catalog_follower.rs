@@ -1,5 +1,5 @@
-//! Fetches the data for the dashboard's federation page from the catalog, a directory service that
-//! is replicated with Raft. The page shows the projects, the sites and the catalog's own replicas.
+//! Fetches the data for the dashboard's federation page from the catalog. The page shows the
+//! projects, the sites and the catalog's own replicas.
 
 use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;

@@ -1,9 +1,9 @@
 //! Chooses the key directory for a command, so that users need not pass `--keys`.
 //!
-//! A federation is a set of hosts that trust one signing key, and a key directory holds the
-//! credentials for one federation. A Unix account normally has one key directory. An account that
-//! hosts a site for another federation also has a directory for that site, with the *site keys*.
-//! For example, `muster foreman --site campus` uses the site keys of `campus` if they exist.
+//! A key directory holds the credentials for one federation. A Unix account normally has one key
+//! directory. An account that hosts a site for another federation also has a directory for that
+//! site, with the *site keys*. For example, `muster foreman --site campus` uses the site keys of
+//! `campus` if they exist.
 
 use std::path::PathBuf;
 

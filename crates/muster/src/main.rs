@@ -3,6 +3,16 @@
 //! This file lists the commands and dispatches to them. Each command has a file in `commands`.
 //! Shared option groups are in `args`, and terminal output is in `output`. Data goes to standard
 //! output, and messages for people go to standard error.
+//!
+//! # Terms
+//!
+//! - A *federation* is the hosts that trust one signing key: a master, its foremen and their
+//!   workers. An *embedded* federation or daemon is a temporary one that a command starts for its
+//!   own use, and exits with that command. A *local* run starts its own master.
+//! - A *kept* task keeps its earlier result when a run is resumed, instead of running again.
+//! - *Manager* is Work Queue's term for a master.
+//! - In `muster sand`, a *read* is a short DNA sequence, and a *k-mer* is a sequence of k bases.
+//!   Two reads are a *candidate* pair if they share a k-mer.
 
 mod allocation;
 mod args;

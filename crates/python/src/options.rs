@@ -1,7 +1,7 @@
 //! Converts Python keyword arguments to task options.
 //!
-//! Validated options produce a template: the settings that many tasks share. A task either runs a
-//! program, or is a function call that a long-running server process executes.
+//! Validated options produce a template. A task either runs a program, or is a function call that a
+//! long-running server process executes.
 
 use std::path::PathBuf;
 

@@ -60,7 +60,7 @@ pub struct History {
     pub load: LoadHistory,
     /// The available slots over time.
     pub slots: Slots,
-    /// The size of each pool (a group of workers that a foreman starts) over time.
+    /// The size of each pool over time.
     pub pools: PoolSizes,
     pub sites: BTreeMap<String, TaskStats>,
     pub people: people::People,

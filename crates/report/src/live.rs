@@ -3,9 +3,6 @@
 //! The data comes from two kinds of reply from the master: the overview, which is polled often, and
 //! the more expensive full status, which also covers the sites. Both carry notes, which are
 //! messages for the user, for example about why tasks wait.
-//!
-//! A submit is a group of tasks that were submitted together. A task is open until it has an
-//! outcome.
 
 pub mod federation;
 pub mod metrics;

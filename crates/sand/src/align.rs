@@ -1,5 +1,5 @@
-//! Aligns two reads (sequenced DNA fragments) by dynamic programming. In the score matrix, column
-//! `i` is a position in the first read, and row `j` is a position in the second read.
+//! Aligns two reads by dynamic programming. In the score matrix, column `i` is a position in the
+//! first read, and row `j` is a position in the second read.
 //!
 //! A match scores 2, and a mismatch or gap costs 1. Ties prefer the diagonal step, and then the
 //! step to the left.
@@ -24,7 +24,7 @@ pub enum Method {
         /// The minimum overlap in bases.
         min: usize,
     },
-    /// Overlap alignment within a band around a k-mer (a run of k bases) that both reads contain.
+    /// Overlap alignment within a band around a k-mer that both reads contain.
     Band {
         /// The band's central diagonal: the k-mer's position in the first read minus its position
         /// in the second.

@@ -1,9 +1,9 @@
-//! Finds pairs of reads (sequenced DNA fragments) that may overlap. The results match the original
-//! SAND genome assembly tools.
+//! Finds pairs of reads that may overlap. The results match the original SAND genome assembly
+//! tools.
 //!
-//! A k-mer is a run of k bases. A minimizer is the smallest k-mer in a window of consecutive
-//! k-mers. Reads that overlap share minimizers. A k-mer and its reverse complement (the same DNA,
-//! read from the opposite strand) are treated as equal.
+//! A minimizer is the smallest k-mer in a window of consecutive k-mers. Reads that overlap share
+//! minimizers. A k-mer and its reverse complement (the same DNA, read from the opposite strand) are
+//! treated as equal.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;

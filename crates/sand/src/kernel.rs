@@ -1,11 +1,10 @@
-//! Aligns a list of pairs of reads (sequenced DNA fragments). One list is the unit of work that is
-//! sent to a worker.
+//! Aligns a list of pairs of reads. One list is the unit of work that is sent to a worker.
 //!
 //! The list contains groups of reads in the packed format of the `reads` module. A group is one
-//! read, its partner reads, and a line `>>`. Each partner shares a k-mer (a run of k bases) with
-//! the first read. The partner's metadata ends with three numbers from [`crate::filter`]: the
-//! direction (-1 if the partner comes from the opposite strand, otherwise 1), and the k-mer's
-//! position in each of the two reads.
+//! read, its partner reads, and a line `>>`. Each partner shares a k-mer with the first read. The
+//! partner's metadata ends with three numbers from [`crate::filter`]: the direction (-1 if the
+//! partner comes from the opposite strand, otherwise 1), and the k-mer's position in each of the
+//! two reads.
 
 use std::io::{BufRead, Write};
 

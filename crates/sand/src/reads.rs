@@ -1,5 +1,4 @@
-//! Parses and writes reads (sequenced DNA fragments), in FASTA and in the packed format of the SAND
-//! assembly tools.
+//! Parses and writes reads, in FASTA and in the packed format of the SAND assembly tools.
 //!
 //! A packed read is a line `>NAME BASES BYTES METADATA`, the bases at two bits each, and a newline.
 //! Eight bases form a little-endian 16-bit word, with the first base in the highest bits.

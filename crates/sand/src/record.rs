@@ -1,5 +1,4 @@
-//! Writes overlaps between reads (sequenced DNA fragments) in the Celera Assembler's formats, and
-//! in a human-readable format.
+//! Writes overlaps between reads in the Celera Assembler's formats, and in a human-readable format.
 
 use std::io::{self, Write};
 

@@ -26,7 +26,7 @@ pub struct Allocation {
     pub job: Rc<SbatchJob>,
 }
 
-/// Identifies one process of a job step (one call of `srun`).
+/// Identifies one process of a job step.
 #[derive(Clone, Copy, Debug)]
 pub struct StepTask {
     pub step: u32,

@@ -5,6 +5,8 @@
 //! that carries the job's settings (`job`). On the worker, a wrapper (`batch`) starts the script
 //! and forwards signals. The other commands read the master's task records (`listing`) and print
 //! them in Slurm's formats (`fields`).
+//!
+//! A *step* is a job's batch script, or one `srun` call within the job.
 
 mod accounts;
 mod allocation;

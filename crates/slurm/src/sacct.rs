@@ -1,5 +1,4 @@
-//! `sacct`: lists jobs and their steps, including finished jobs. A step is the job's batch script,
-//! or one `srun` call within the job.
+//! `sacct`: lists jobs and their steps, including finished jobs.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;

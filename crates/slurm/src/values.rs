@@ -19,7 +19,7 @@ pub struct ArraySpec {
 pub struct TimeLimitSignal {
     pub signal: i32,
     pub before_s: u64,
-    /// Whether the signal goes to the batch script instead of its job steps (`srun` commands).
+    /// Whether the signal goes to the batch script instead of its job steps.
     pub is_for_script: bool,
 }
 

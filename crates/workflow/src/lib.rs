@@ -2,6 +2,9 @@
 //!
 //! A generator does no IO, has no clock, and draws its random numbers from a seed. The caller
 //! submits the tasks and hands back their results; `examples/replica-exchange` shows how.
+//!
+//! In a Makeflow workflow, a *source* file is an input that no rule produces. In a replica
+//! exchange, the list of temperatures is the *ladder*, and each temperature is a *rung*.
 
 pub mod makeflow;
 pub mod pairs;

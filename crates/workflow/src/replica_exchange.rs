@@ -1,5 +1,5 @@
 //! Replica exchange: simulates copies (replicas) of one system at a ladder of temperatures, and
-//! swaps them according to the Metropolis criterion. Each temperature is called a rung.
+//! swaps them according to the Metropolis criterion.
 //!
 //! Each round runs every replica once at its temperature, then tries to swap neighbours on the
 //! ladder: the even pairs (0-1, 2-3, ...) in even rounds, the odd pairs in odd rounds. A hot

@@ -1,5 +1,5 @@
 //! Determines which daemons this Unix account may run. An account receives one or more roles, such
-//! as foreman or master, by joining a federation (the hosts that trust one signing key).
+//! as foreman or master, by joining a federation.
 
 use muster_frontend::connect::{joined, site_keys};
 use muster_history::dirs;

@@ -1,5 +1,4 @@
-//! Finds the catalog addresses for this host to use, and the addresses to put in join tokens (the
-//! invitations with which other hosts join).
+//! Finds the catalog addresses for this host to use, and the addresses to put in join tokens.
 
 use std::sync::Arc;
 use std::time::Duration;

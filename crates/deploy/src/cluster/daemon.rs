@@ -1,6 +1,5 @@
 //! Installs a master, foreman or catalog replica as a service, and starts or restarts it with the
-//! requested arguments. A service is a process that a service manager (`Manager`: systemd or cron)
-//! keeps running.
+//! requested arguments.
 //!
 //! One Unix account can hold several sets of keys: its own, and a set for each site that it hosts.
 //! Each command selects one set. Daemons that use different keys must not share a service name or a

@@ -1,5 +1,4 @@
-//! Updates a site's pool (the batch jobs that run its workers) when `muster up` is repeated with
-//! different options.
+//! Updates a site's pool when `muster up` is repeated with different options.
 
 use std::thread;
 

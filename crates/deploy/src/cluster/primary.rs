@@ -1,5 +1,4 @@
-//! Sends requests to a project's primary master, wherever it runs. The primary is the active
-//! master; a standby mirrors its state and can take over.
+//! Sends requests to a project's primary master, wherever it runs.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -97,7 +96,7 @@ pub fn wait_for_standby(location: &MasterLocation) -> bool {
 }
 
 /// Makes the standby the primary. Waits until the new primary answers, and returns its address and
-/// its epoch, a number that increases with each takeover.
+/// its epoch.
 pub fn hand_over(location: &MasterLocation) -> Result<(SocketAddr, u32), CommandError> {
     runtime()?.block_on(async {
         let client = location.connect(HAND_OVER_TIMEOUT).await?;

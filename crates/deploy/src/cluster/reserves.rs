@@ -1,8 +1,6 @@
 //! Configures a site's reserve when the site is added, and withdraws it when work is stopped.
 //!
-//! A reserve is a stock of waiting tasks, with their inputs, that a site may start while the master
-//! is unreachable. Unless the reserve is withdrawn, the site keeps starting tasks after the master
-//! has stopped.
+//! Unless its reserve is withdrawn, a site keeps starting tasks after the master has stopped.
 
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;

@@ -1,5 +1,4 @@
-//! Plans and applies the setup of a site: its foreman service and its pool (the batch jobs or local
-//! processes that run workers).
+//! Plans and applies the setup of a site: its foreman service and its pool.
 //!
 //! `SitePlan::new` validates the options without changing anything, and `SitePlan::apply` makes the
 //! changes.

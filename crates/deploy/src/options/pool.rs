@@ -1,5 +1,4 @@
-//! Command-line options for a pool: a set of workers that a foreman starts on demand, usually as
-//! batch jobs.
+//! Command-line options for a pool.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,6 +1,5 @@
 //! Installs this release of `muster` on a remote host over ssh, and starts it there. The remote
-//! process is either the agent, which sets up a site, or the relay, which is the remote end of a
-//! user's tunnel.
+//! process is either the agent or the relay, which is the remote end of a user's tunnel.
 //!
 //! A shell script first asks the installed executable for its release, and requests an upload only
 //! if that differs. Each script is a single line, because there is no way to quote a line break

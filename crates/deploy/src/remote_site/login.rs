@@ -1,5 +1,5 @@
-//! Gives the agent (the remote side of `muster site add`) the environment of a login shell, which
-//! it needs to find environment modules and commands such as `sbatch`.
+//! Gives the agent the environment of a login shell, which it needs to find environment modules and
+//! commands such as `sbatch`.
 //!
 //! The login shell only prints its environment and does not run the agent. Otherwise a profile that
 //! reads standard input would consume the agent's requests.

@@ -1,5 +1,4 @@
-//! The messages between commands such as `muster site add` and the agent, the process that they
-//! start at a site over ssh.
+//! The messages between commands such as `muster site add` and the agent.
 //!
 //! Each message is one line of JSON. It starts with a marker, because login scripts print to the
 //! same stream.

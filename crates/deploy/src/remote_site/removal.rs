@@ -4,7 +4,7 @@
 //! stops starting tasks, and empties its *spool*, the store of results that it has yet to deliver.
 //!
 //! Then the site's services and keys are removed. Besides the foreman and its worker pools, a site
-//! may run standby masters and a replica of the catalog (the directory of projects and sites).
+//! may run standby masters and a replica of the catalog.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! An ssh session with a site. It sends requests to the agent, the `muster` process at the remote
-//! end, and reads the replies.
+//! An ssh session with a site. It sends requests to the agent and reads the replies.
 
 use std::fs;
 use std::io::BufReader;

@@ -1,4 +1,4 @@
-//! The stored definition of a service (a daemon that systemd or cron keeps running).
+//! The stored definition of a service.
 //!
 //! Each service has a directory with its definition, its log and a lock. The running daemon holds
 //! the lock, which is how commands find out whether and where it runs.

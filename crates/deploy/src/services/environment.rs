@@ -1,5 +1,4 @@
-//! Captures the environment variables, umask and resource limits for a service (a daemon that
-//! systemd or cron keeps running).
+//! Captures the environment variables, umask and resource limits for a service.
 //!
 //! Workers and tasks inherit these settings from their foreman, so the settings must be the same
 //! whether a shell, cron or systemd started the foreman.

@@ -1,4 +1,4 @@
-//! Starts a service (a daemon that systemd or cron keeps running), and waits until it is ready.
+//! Starts a service, and waits until it is ready.
 
 use std::fs::{self, File};
 use std::process::{Child, Command, Stdio};

@@ -1,7 +1,6 @@
 //! Errors in argument lists, tables and placeholders.
 //!
-//! The syntax follows GNU Parallel. In `convert {} ::: a b`, the list after `:::` is a *source* of
-//! arguments, and the *placeholder* `{}` stands for each task's argument.
+//! The syntax follows GNU Parallel.
 
 use muster_proto::text::quantity::counted;
 

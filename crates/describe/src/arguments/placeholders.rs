@@ -1,7 +1,4 @@
 //! Strings with placeholders such as `{}` and `{1}`, which are expanded for each row of arguments.
-//!
-//! A row holds the arguments of one task. For example, the row `a.txt 5` expands `head -{2} {1}` to
-//! `head -5 a.txt`.
 
 use muster_proto::task::SLOT_MARK;
 

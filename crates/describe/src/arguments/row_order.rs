@@ -1,4 +1,4 @@
-//! Selects and reorders rows (the argument lists of tasks) without storing all of them.
+//! Selects and reorders rows without storing all of them.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 

@@ -1,9 +1,9 @@
 //! Parses a shell script just enough to find the quoting around each placeholder and the words that
 //! may name files.
 //!
-//! A *placeholder*, such as `{}`, is later replaced with a task's argument. Its *context* is the
-//! quoting around it, which decides how the argument must be escaped. For example, in `grep '{}'
-//! data.txt` the context is single quotes, and the word `data.txt` may name a file.
+//! A placeholder's *context* is the quoting around it, which decides how the argument must be
+//! escaped. For example, in `grep '{}' data.txt` the context is single quotes, and the word
+//! `data.txt` may name a file.
 
 /// A parsed script.
 #[derive(Clone, Debug, Default)]

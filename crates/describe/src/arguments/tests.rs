@@ -1,5 +1,5 @@
-//! Tests for expanding a command and its argument lists (*sources*) into tasks. The syntax is GNU
-//! parallel's, and `e` stands for any program.
+//! Tests for expanding a command and its argument lists into tasks. The syntax is GNU parallel's,
+//! and `e` stands for any program.
 //!
 //! `::: a b` lists arguments, and `:::: FILE` reads them from a file. Several sources give one task
 //! per combination, unless `:::+` or `::::+` links a source to the previous source. In the command,

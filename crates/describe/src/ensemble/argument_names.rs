@@ -1,5 +1,4 @@
-//! Maps arguments that name uploaded files to their paths in the sandbox, the directory in which
-//! the task runs.
+//! Maps arguments that name uploaded files to their paths in the sandbox.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +9,8 @@ use crate::arguments::Row;
 use crate::command_files::{LocalEntries, NamedFile};
 use crate::sandbox_name::SandboxName;
 
-/// Replaces the file paths in `row` (one task's arguments) with sandbox paths. Returns the new row
-/// and the files to upload.
+/// Replaces the file paths in `row` with sandbox paths. Returns the new row and the files to
+/// upload.
 ///
 /// A file from outside the current directory gets its base name: `../data/a.txt` becomes `a.txt`.
 /// If another argument has taken that name, the command gets the relative path `../data/a.txt`.

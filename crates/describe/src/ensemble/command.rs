@@ -1,5 +1,5 @@
 //! Parses the command of a run. Decides whether it needs a shell, and rewrites its file paths for
-//! the sandbox, the directory in which a task runs.
+//! the sandbox.
 
 use std::path::Path;
 

@@ -1,8 +1,7 @@
 //! Heuristics for how a command uses files and variables: what it redirects to, executes and reads.
 //!
 //! When a run is resumed, the module `task_versions` uses them to decide which tasks are out of
-//! date. An `Ensemble` is the list of tasks that one command line expands to, one task per row of
-//! arguments. A task's `position` is its index in that list.
+//! date.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;

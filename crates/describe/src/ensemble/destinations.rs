@@ -17,8 +17,7 @@ impl Ensemble {
         row.and_then(|row| self.destinations_of(&row).ok()).unwrap_or_default()
     }
 
-    /// Returns the destinations for `row`, the arguments of one task. Fails if all tasks would
-    /// write to the same path.
+    /// Returns the destinations for `row`. Fails if all tasks would write to the same path.
     pub(super) fn destinations_of(&self, row: &Row) -> Result<Vec<SiteDestination>, EnsembleError> {
         if self.destinations.is_empty() {
             return Ok(Vec::new());

@@ -1,5 +1,4 @@
-//! Errors from expanding a command line into an *ensemble*, the set of tasks that it describes. A
-//! *predecessor* is an earlier task on which the new tasks depend.
+//! Errors from expanding a command line into an ensemble.
 
 use std::path::{Path, PathBuf};
 
@@ -21,8 +20,7 @@ pub enum EnsembleError {
     /// An option has an invalid value.
     #[error(transparent)]
     Option(#[from] InvalidOption),
-    /// A resource or time option expands to an invalid value for one *row*, the arguments of one
-    /// task.
+    /// A resource or time option expands to an invalid value for one row.
     #[error("row {number} ({arguments}): {option} cannot be {value:?}: {reason}")]
     RowValue {
         /// The task's number.
@@ -70,8 +68,7 @@ pub enum EnsembleError {
         "two different inputs would be called {0}; give one another name with --input-from TASK:OUTPUT=NAME"
     )]
     ConflictingInputName(RelPath),
-    /// An input made by another task (`--input-from`) is combined with `--in-place`, which runs the
-    /// task in the user's directory.
+    /// An input made by another task (`--input-from`) is combined with `--in-place`.
     #[error(
         "--in-place copies no files, so it cannot be used with --input-from; use --after, and let both tasks run in place"
     )]

@@ -1,4 +1,4 @@
-//! The metadata that a master stores about a *submit*, the tasks that a user submitted together.
+//! The metadata that a master stores about a submit.
 //!
 //! The metadata consists of the submit's key (its unique id), the output directories, and a digest
 //! of each task. A resumed command uses the digests to recognise tasks that it has already

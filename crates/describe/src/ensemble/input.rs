@@ -1,11 +1,10 @@
 //! Resolves the input options `--input`, `--unpack`, `--software`, `--url` and `--piece`, and adds
-//! their files to a task's sandbox, the directory in which it runs.
+//! their files to a task's sandbox.
 //!
 //! An option's value is `PATH` or `PATH=NAME`. Both parts may contain `=`, so a value can have
 //! several *splits*: `a=b` is either the file `a=b`, or the file `a` renamed to `b`.
 //!
-//! A value may contain placeholders such as `{}`. They are filled from a *row*, the arguments of
-//! one task.
+//! A value may contain placeholders such as `{}`. They are filled from a row.
 
 use std::io;
 use std::path::{Path, PathBuf};

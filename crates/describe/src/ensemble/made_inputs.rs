@@ -1,5 +1,4 @@
-//! Lets an ensemble (the tasks of one command) wait for earlier tasks, its *predecessors*, and use
-//! the files that they have made as inputs.
+//! Lets an ensemble wait for its predecessors and use the files that they have made as inputs.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! Infers which files a task should get from the tasks that it depends on, its *predecessors*.
+//! Infers which files a task should get from its predecessors.
 //!
-//! A user submits a pipeline in *steps*, one command each, without waiting for results in between.
-//! Suppose that step 1 declares the output `a.bam`, and step 2 runs `samtools index a.bam`. The
-//! local `a.bam` is still missing or stale, so step 2 must get the file directly from step 1.
+//! A user submits a pipeline in steps, without waiting for results in between. Suppose that step 1
+//! declares the output `a.bam`, and step 2 runs `samtools index a.bam`. The local `a.bam` is still
+//! missing or stale, so step 2 must get the file directly from step 1.
 //!
 //! Such a file is called *passed*. The command or `--input` must name the file, and a direct or
 //! indirect predecessor must declare it as an output. A command reads the declared outputs from
@@ -55,8 +55,8 @@ pub(super) struct PassedFiles {
 struct OutputIndex {
     /// Outputs by the path to which they will be downloaded, relative to the current directory.
     by_destination: BTreeMap<String, Output>,
-    /// Outputs by their name in the task's own directory, its *sandbox*. The value is `None` if
-    /// several tasks declare the name.
+    /// Outputs by their name in the task's sandbox. The value is `None` if several tasks declare
+    /// the name.
     by_name: BTreeMap<String, Option<Output>>,
     /// The tasks that declare each `(directory, pattern)`. `--output-dir out --output '*.bam'` has
     /// two keys: `("out/", "*.bam")` for the destination, and `("", "*.bam")` for the sandbox.

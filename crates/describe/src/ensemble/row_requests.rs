@@ -1,5 +1,5 @@
 //! Resource requests that differ from task to task. For example, `--cores {threads}` takes the
-//! number of cores from the task's *row* in the table of arguments. This works for cores, memory,
+//! number of cores from the task's row in the table of arguments. This works for cores, memory,
 //! GPUs, nodes and the time limit.
 
 use muster_proto::task::Template;
@@ -119,8 +119,7 @@ impl Ensemble {
 }
 
 impl RowRequest {
-    /// Returns a copy of `template`, the settings that all tasks share, with this request's
-    /// resources and time limit.
+    /// Returns a copy of `template` with this request's resources and time limit.
     pub fn apply(&self, template: &Template) -> Template {
         let mut row_template = template.clone();
         row_template.resources = self.resources;

@@ -1,5 +1,4 @@
-//! Collects the input files for a task's sandbox, the directory in which it runs, and detects name
-//! conflicts.
+//! Collects the input files for a task's sandbox and detects name conflicts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,5 +1,4 @@
-//! The description of an ensemble, the set of tasks that one command expands to. It comes from
-//! command-line options or from a library client.
+//! The description of an ensemble. It comes from command-line options or from a library client.
 
 use muster_history::records::submitted_tasks::OutputPatterns;
 use muster_proto::task::Template;

@@ -1,5 +1,4 @@
-//! Updates a task's input directories with the outputs of earlier *steps*, that is, earlier
-//! commands in a chain of dependent commands.
+//! Updates a task's input directories with the outputs of earlier steps.
 //!
 //! For example, one step writes `data/a.txt`, and the next step has the input directory `data`. If
 //! `a.txt` has not been downloaded yet (it is *pending*), the local `data` is stale.

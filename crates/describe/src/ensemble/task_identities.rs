@@ -16,7 +16,7 @@ use super::{Ensemble, EnsembleSpec, escape_pattern, name_arguments};
 use crate::arguments::{PlaceholderText, Row};
 use crate::task_options::{InheritedVariables, select_variables};
 
-/// Computes the identities of the tasks of one command, an *ensemble*.
+/// Computes the identities of an ensemble's tasks.
 #[derive(Debug)]
 pub struct TaskIdentities {
     variables: Vec<(String, PlaceholderText)>,

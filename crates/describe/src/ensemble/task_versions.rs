@@ -1,7 +1,7 @@
 //! Fingerprints the local files that tasks use, so that a resumed run can tell which tasks are out
 //! of date.
 //!
-//! This covers uploaded files, and also files that are used *in place* (without a copy). A file is
+//! This covers uploaded files, and also files that are used in place (without a copy). A file is
 //! used in place if its path is absolute, or if the task runs in the user's directory.
 //!
 //! Throughout this file, a `position` or `row` of `None` selects the files that all tasks share.

@@ -1,5 +1,4 @@
-//! Tests for building an ensemble, the set of tasks that one command describes. Its *template*
-//! holds the settings and inputs that all tasks share.
+//! Tests for building an ensemble.
 //!
 //! As in GNU Parallel, each argument after `:::` makes one task. `{}` stands for that argument, and
 //! `{.}` for the argument without its extension. `:::+` gives each task a second argument.

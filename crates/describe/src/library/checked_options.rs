@@ -1,5 +1,5 @@
-//! Validates the task options of a library client, and converts them to a template (the settings
-//! that tasks share) and to each task's inputs and outputs.
+//! Validates the task options of a library client, and converts them to a template and to each
+//! task's inputs and outputs.
 
 use std::io;
 use std::path::{self, PathBuf};

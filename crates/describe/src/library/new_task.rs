@@ -42,7 +42,7 @@ pub struct NewTask {
 #[derive(Clone, Debug)]
 pub struct NewInput {
     pub source: InputSource,
-    /// The name in the sandbox, the directory in which the task runs.
+    /// The name in the sandbox.
     pub name: String,
     /// Defaults to the kind of the source.
     pub kind: Option<InputKind>,

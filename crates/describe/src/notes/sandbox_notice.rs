@@ -1,5 +1,5 @@
 //! Tells the user, before the first task starts, which files in the current directory are uploaded
-//! to the tasks' sandboxes (their temporary working directories).
+//! to the tasks' sandboxes.
 //!
 //! The notice is based only on the directory listing, and does not guess what a program will open.
 

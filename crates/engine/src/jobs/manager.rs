@@ -141,8 +141,7 @@ impl MasterQueue {
         Ok(self.batch_workers.as_mut().map_or(Ok(()), BatchWorkers::check).map_err(SystemError)?)
     }
 
-    /// Returns whether a worker could not find the directory of an in-place job (a job that runs in
-    /// the user's directory instead of a sandbox).
+    /// Returns whether a worker could not find the directory of an in-place job.
     pub fn has_worker_without_directory(&self) -> bool {
         let losses = self.queue.request(QueueRequest::Status).map(|status| status.losses);
         losses.is_ok_and(|losses| {

@@ -2,8 +2,8 @@
 //! such tasks, so their rules need not be submitted again.
 //!
 //! The workflow's log lists each submitted task with its key: a hash of its command, variables and
-//! source files (inputs that no rule produces). A task is adopted only if its key is unchanged and
-//! none of the rules that produce its other inputs must run again.
+//! source files. A task is adopted only if its key is unchanged and none of the rules that produce
+//! its other inputs must run again.
 //!
 //! Tasks that are not adopted are removed from the log before any rule starts. To see why, suppose
 //! that B reads A's output, and this run redoes A and is then interrupted. If B's old task were
@@ -142,8 +142,7 @@ impl Engine<'_> {
     /// Chooses the tasks to adopt and discards the others at the master. Returns the adopted tasks
     /// by rule number.
     ///
-    /// `logged` holds the tasks in the log, keyed by the rule's fingerprint (a hash of its
-    /// definition).
+    /// `logged` holds the tasks in the log, keyed by the rule's fingerprint.
     async fn reconcile(
         &mut self,
         client: &Client,

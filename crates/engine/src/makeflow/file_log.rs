@@ -1,7 +1,7 @@
 //! Reads and appends to a workflow's progress log (`*.makeflowlog`). The log is locked, so that
 //! only one run uses it at a time.
 //!
-//! The log identifies a rule by its fingerprint, a hash of the rule's definition.
+//! The log identifies a rule by its fingerprint.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};

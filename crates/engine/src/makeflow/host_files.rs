@@ -14,8 +14,7 @@ use muster_workflow::makeflow::Makeflow;
 use muster_workflow::makeflow::directories::plain_name;
 use muster_workflow::makeflow::up_to_date::{DirectoryState, FileState, Files};
 
-/// The local file system. The state of each source directory (an input that no rule produces) is
-/// cached after the first scan.
+/// The local file system. The state of each source directory is cached after the first scan.
 pub struct HostFiles<'a> {
     makeflow: &'a Makeflow,
     log: PathBuf,

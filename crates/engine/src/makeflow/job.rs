@@ -1,7 +1,7 @@
-//! Converts a Makeflow rule into a job: a shell command with its files, environment and resources.
+//! Converts a Makeflow rule into a job.
 //!
-//! A job runs either in a sandbox, to which its files are transferred, or in place, which means
-//! directly in the user's directory. A *local* rule runs on this host instead of on a worker.
+//! A job runs either in a sandbox, to which its files are transferred, or in place. A *local* rule
+//! runs on this host instead of on a worker.
 
 use muster_history::paths::local_path;
 use muster_node::runtime::SystemError;

@@ -1,5 +1,4 @@
-//! Lets workers run Makeflow rules in place, which means directly in the user's directory on a
-//! shared file system instead of in a sandbox.
+//! Lets workers run Makeflow rules in place on a shared file system.
 
 use muster_describe::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_proto::diagnostic::CommandError;
@@ -61,7 +60,7 @@ impl Engine<'_> {
     ///
     /// If a worker cannot see the user's directory, the waiting in-place rules are cancelled so
     /// that they run in sandboxes instead. This does not apply if the rules were submitted to a
-    /// project (a separately running master), because its other workers may see the directory.
+    /// project, because its other workers may see the directory.
     pub fn check_workers(&mut self) -> Result<(), CommandError> {
         let has_project = self.has_project();
         let Some(master_queue) = &mut self.master_queue else {

@@ -36,7 +36,7 @@ pub struct SiteFiles {
     pub is_supported: bool,
     /// The task of each submitted rule that has not succeeded yet.
     pub unfinished_tasks: BTreeMap<u32, TaskIdentity>,
-    /// The tasks that left files at a site, by rule fingerprint (a hash of the rule's definition).
+    /// The tasks that left files at a site, by rule fingerprint.
     pub tasks_with_site_files: BTreeMap<u64, RuleAtSite>,
     /// Rules that have too many output files to keep them at a site.
     pub rules_with_too_many_files: BTreeSet<u32>,

@@ -1,5 +1,5 @@
 //! Starts Makeflow rules: records the state of their inputs, prepares their output directories, and
-//! runs or submits their jobs. A job is one execution of a rule, either locally or on a worker.
+//! runs or submits their jobs.
 
 use std::fs;
 

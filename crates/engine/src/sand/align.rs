@@ -1,5 +1,5 @@
-//! The alignment step of `muster sand`. It takes pairs of reads (short DNA sequences) that may
-//! overlap, and computes their actual overlaps.
+//! The alignment step of `muster sand`. It takes pairs of reads that may overlap, and computes
+//! their actual overlaps.
 //!
 //! The pairs are split into blocks. The reads of each block are written to a *list*, which is the
 //! input of the built-in aligner (the kernel) or of an external program.

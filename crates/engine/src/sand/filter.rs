@@ -1,5 +1,4 @@
-//! The filter step of `muster sand`, which finds pairs of reads (short DNA sequences) that may
-//! overlap. Two reads are a candidate pair if they share a k-mer, which is a sequence of k bases.
+//! The filter step of `muster sand`, which finds pairs of reads that may overlap.
 //!
 //! The reads are split into groups, and each pair of groups is compared as one block of work.
 

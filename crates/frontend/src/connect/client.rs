@@ -405,8 +405,7 @@ impl Client {
         self.send_request(SessionRequest::ForgetSite(frame)).await
     }
 
-    /// Makes the master withdraw every site's reserve, the tasks that a site may start while the
-    /// master is unreachable. Called before stopping the master.
+    /// Makes the master withdraw every site's reserve. Called before stopping the master.
     pub async fn withdraw_reserves(&self) -> Result<(), ClientError> {
         self.check_allowed(FrameKind::WithdrawReserves)?;
         self.send_request(SessionRequest::WithdrawReserves).await

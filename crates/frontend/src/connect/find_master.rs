@@ -9,8 +9,8 @@
 //! 4. the external addresses, separated by commas
 //! 5. the addresses that the master is configured to advertise, if any
 //!
-//! This host may have *joined* a federation (the processes that share one certificate authority)
-//! with an invitation token. The addresses in that token are then searched too; see `joined`.
+//! This host may have joined a federation with an invitation token. The addresses in that token are
+//! then searched too; see `joined`.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,7 @@
 //! Finds masters and keys on a host that has joined a federation with an invitation token.
 //!
-//! A federation is all processes whose certificates come from one authority. The token lists the
-//! addresses of its catalog (the directory of projects) and of the inviter's masters. A host that
-//! joined with `--ssh` has a *route*: it reaches those addresses through an ssh tunnel.
+//! The token lists the addresses of the federation's catalog and of the inviter's masters. A host
+//! that joined with `--ssh` has a *route*: it reaches those addresses through an ssh tunnel.
 //!
 //! An invitation may not allow the host to run masters or workers in the federation. The host then
 //! runs them under a *local authority*: a separate certificate authority for this host only.

@@ -13,7 +13,7 @@ pub struct StoppedMaster {
     pub open_tasks: usize,
     /// Number of outcomes that have not been delivered to a user.
     pub undelivered: usize,
-    /// The sites that hold a reserve: tasks that they may start while the master is unreachable.
+    /// The sites that hold a reserve.
     pub sites_with_reserve: std::collections::BTreeSet<String>,
 }
 

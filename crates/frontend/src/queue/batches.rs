@@ -1,7 +1,6 @@
 //! Splits a queue's pending tasks into batches, one per submit request.
 //!
-//! Tasks are grouped by *template*, the settings that they share. Tasks with a *key*, by which the
-//! master recognises a repeated task, are batched separately from the others.
+//! Tasks are grouped by template. Tasks with a key are batched separately from the others.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;

@@ -32,7 +32,7 @@ use muster_describe::task_limits::check_limits;
 pub struct QueueHandle {
     state: Arc<QueueState>,
     inputs: Arc<TaskInputs>,
-    /// Recently used *templates* (the settings that several tasks share), newest first.
+    /// Recently used templates, newest first.
     templates: Mutex<VecDeque<Arc<Template>>>,
     /// `None` once the queue is closed.
     open: Mutex<Option<QueueConnection>>,

@@ -3,10 +3,10 @@
 //! An application can give a task a key, so that after a restart it finds the earlier task instead
 //! of running it again. A version 9 master cannot look up keys, so the client does it.
 //!
-//! The client puts all keyed tasks of one user and category into one *submit*, a group for which
-//! the master stores a row number and a 64-bit digest per task. The high bits of the digest are a
-//! hash of the task's key. To look up a key, the client downloads the submit and compares these
-//! bits. A `SubmitKey` is the id of a submit, and is not a task key.
+//! The client puts all keyed tasks of one user and category into one submit, for which the master
+//! stores a row number and a 64-bit digest per task. The high bits of the digest are a hash of the
+//! task's key. To look up a key, the client downloads the submit and compares these bits. A
+//! `SubmitKey` is the id of a submit, and is not a task key.
 //!
 //! Tasks that were stored in this form can be resumed at a master of any version. New tasks are
 //! submitted this way only to a version 9 master.
@@ -84,8 +84,8 @@ impl LegacyKeys {
         })
     }
 
-    /// Returns the template (the settings that `tasks` share) and the `(row, digest)` pairs with
-    /// which to submit `tasks`. Returns `None` if they have no keys.
+    /// Returns the template and the `(row, digest)` pairs with which to submit `tasks`. Returns
+    /// `None` if they have no keys.
     pub fn rows_of(&mut self, tasks: &[PendingTask]) -> Option<(Template, Vec<(u64, u64)>)> {
         let digests: Vec<u64> = tasks.iter().map(digest_of).collect::<Option<_>>()?;
         let template = &tasks.first()?.template;

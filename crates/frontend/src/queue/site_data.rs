@@ -1,5 +1,4 @@
-//! Resolves task inputs and outputs in site storage, a directory that a site's foreman makes
-//! available as `SITE:NAME/PATH`.
+//! Resolves task inputs and outputs in site storage (`SITE:NAME/PATH`).
 
 use std::path::Path;
 

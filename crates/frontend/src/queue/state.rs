@@ -7,7 +7,7 @@
 //! 5. The connection thread acknowledges the accepted outcome to the master.
 //!
 //! *Earlier* tasks were submitted by an earlier process, that is, before the application was
-//! restarted. A task with a *key* can reuse the result of an earlier task with the same key.
+//! restarted.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write as _};

@@ -34,8 +34,8 @@ pub struct TaskStreams {
 /// Downloads the outputs of `outcomes` to their `destinations`, and large streams to `streams_dir`.
 /// `places` decides which existing files may be overwritten, and collects notes for the user.
 ///
-/// If an output cannot be written, or the master has lost it, it is noted as *unplaced* and the
-/// other downloads continue.
+/// If an output cannot be written, or the master has lost it, it is noted as unplaced and the other
+/// downloads continue.
 ///
 /// # Errors
 /// Fails if the master cannot be reached or refuses the request. A failed transfer is an error only

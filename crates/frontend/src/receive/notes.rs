@@ -48,7 +48,7 @@ pub struct RunNotes {
     killed_pipelines: u64,
     /// Whether a task has failed for a reason other than a missing program.
     has_failure: bool,
-    /// Whether any task ran in a *sandbox*, a temporary directory with only the uploaded files.
+    /// Whether any task ran in a sandbox.
     has_sandboxes: bool,
 }
 

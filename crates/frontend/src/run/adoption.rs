@@ -1,5 +1,5 @@
-//! Lets a resumed run *adopt* the unfinished work of earlier commands instead of running it again:
-//! tasks that are still at a master, and undelivered results on this host.
+//! Lets a resumed run adopt the unfinished work of earlier commands: tasks that are still at a
+//! master, and undelivered results on this host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

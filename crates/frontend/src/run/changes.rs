@@ -1,16 +1,15 @@
 //! Decides which earlier tasks are out of date when the user resumes a command. A resume must rerun
 //! what has changed, and nothing else (U2 in `docs/reference/guarantees.md`).
 //!
-//! Each run (one invocation of a command) records a *fingerprint*, a short digest, of every file
-//! that its tasks use or write. This module compares those records with the current files. For
-//! example, the task `sort a.txt > a.out` is out of date if `a.txt` was edited or `a.out` deleted.
-//! The fingerprint `MISSING` stands for a file that does not exist, and `UNCOMPARED` for a path
-//! whose contents are not compared.
+//! Each run records a fingerprint of every file that its tasks use or write. This module compares
+//! those records with the current files. For example, the task `sort a.txt > a.out` is out of date
+//! if `a.txt` was edited or `a.out` deleted. The fingerprint `MISSING` stands for a file that does
+//! not exist, and `UNCOMPARED` for a path whose contents are not compared.
 //!
 //! Every file that a command declares or mentions counts as an input, unless a task of the same
-//! command wrote it. That is hard to tell for an *in-place* task, which runs in the user's
-//! directory: a file that changed while the task ran may be the user's edit or the task's result.
-//! If Muster cannot tell which, it reports the file and does not rerun the task.
+//! command wrote it. That is hard to tell for an in-place task: a file that changed while the task
+//! ran may be the user's edit or the task's result. If Muster cannot tell which, it reports the
+//! file and does not rerun the task.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::File;
@@ -42,8 +41,7 @@ pub(super) struct Comparison<'a> {
     ensemble: &'a Ensemble,
     start: &'a RunStart,
     earlier: &'a EarlierRuns,
-    /// The identities of the planned tasks. An identity is a digest that matches a task across
-    /// runs.
+    /// The identities of the planned tasks.
     planned_identities: HashSet<u64>,
     /// The earlier runs of this command or its tasks, as indices into `earlier.runs`.
     pub related_runs: HashSet<usize>,

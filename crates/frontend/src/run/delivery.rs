@@ -2,8 +2,7 @@
 //! outcomes, and acknowledge them to the master. The master keeps a result until it is
 //! acknowledged, so a command that is killed at an earlier step loses nothing.
 //!
-//! An output is *unplaced* if it could not be written to its local destination, and *unstored* if
-//! it could not be written to its destination in site storage.
+//! An output is *unstored* if it could not be written to its destination in site storage.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

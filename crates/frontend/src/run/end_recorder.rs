@@ -1,7 +1,6 @@
 //! Appends each task's outcome to the record of its run, whichever command submitted the task.
 //!
-//! A run's record is the local history that `muster runs` shows, and from which a resumed run
-//! learns which tasks are finished. A `RunPart` is the run's original submit or one of its retries.
+//! A `RunPart` is the run's original submit or one of its retries.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

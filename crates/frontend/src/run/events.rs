@@ -1,5 +1,5 @@
 //! The events that a command such as `muster run` observes while its tasks are submitted and their
-//! results arrive. A task's *position* is its index in the `Ensemble`, the command's list of tasks.
+//! results arrive.
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,4 @@
-//! Counts and warnings about *kept* tasks. When a user resumes an earlier command, for example with
-//! `--resume`, these tasks keep their earlier results instead of running again.
+//! Counts and warnings about kept tasks.
 
 use std::collections::BTreeSet;
 use std::fs;

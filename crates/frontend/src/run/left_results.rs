@@ -28,8 +28,7 @@ use crate::scratch::Scratch;
 pub struct UndeliveredResults {
     results: Vec<(Argv, Arc<RunResult>)>,
     stores: Vec<ContentStore>,
-    /// For each killed run, the directory in which its local workers left *direct* outputs, which
-    /// they hand straight to the command.
+    /// For each killed run, the directory in which its local workers left direct outputs.
     direct_dirs: Vec<PathBuf>,
     /// Locks that keep other commands from removing the files.
     _locks: Vec<DirLock>,
@@ -134,8 +133,7 @@ impl UndeliveredResults {
         (results, files)
     }
 
-    /// Finds a direct output: a file that a local worker handed straight to the command, bypassing
-    /// its content store. The killed command may already have moved the file to `output_dir`.
+    /// Finds a direct output. The killed command may already have moved the file to `output_dir`.
     fn find_direct(&self, output: &ReturnedFile, output_dir: &Path) -> Option<(Digest, PathBuf)> {
         let number = output.direct_number?.get();
         let paths = self.direct_dirs.iter().map(|dir| direct_output_path(dir, number));

@@ -19,7 +19,7 @@ use super::left_results::UndeliveredResults;
 use super::unfinished::RestOfRun;
 use crate::run::left_results::ReadResults;
 
-/// The tasks of one command (its ensemble), with the metadata for the run's record.
+/// The ensemble, with the metadata for the run's record.
 #[derive(Debug)]
 pub struct RunPlan {
     pub ensemble: Arc<Ensemble>,
@@ -41,8 +41,7 @@ pub struct RunPlan {
     pub(crate) predecessor_runs: Vec<u64>,
     /// Computes the digests by which tasks are matched across runs.
     pub(super) identities: TaskIdentities,
-    /// The earlier tasks that a resume cancels or *adopts*, that is, waits for instead of
-    /// submitting them again.
+    /// The earlier tasks that a resume cancels or adopts.
     pub(super) adoption: Adoption,
 }
 

@@ -1,6 +1,6 @@
 //! Decides what happens to each task when the user repeats a command with a `--resume` option
-//! (guarantee U2). The new run either *keeps* the task's earlier outcome, *adopts* an earlier task
-//! that is still at the master and waits for its result, or runs the task again.
+//! (guarantee U2). The new run either keeps the task's earlier outcome, adopts an earlier task, or
+//! runs the task again.
 //!
 //! The planned tasks are matched with the rows of the directory's [`Study`]. The decision has no
 //! side effects, so `--dry-run` uses it too. `decision` makes it for each task.
@@ -51,7 +51,7 @@ pub struct Resume {
     study: Study,
     /// The identities of the planned tasks that have a row, keyed by position.
     planned_identities: BTreeMap<u64, u64>,
-    /// The run number of each *predecessor*, a task that the planned tasks depend on.
+    /// The run number of each predecessor.
     predecessor_runs: BTreeMap<TaskId, u64>,
     /// What the master knows about earlier tries that have started without succeeding.
     interrupted: HashMap<TaskId, InterruptedTask>,

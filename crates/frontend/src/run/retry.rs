@@ -1,5 +1,5 @@
-//! Retries tasks. Each retry gets a new task number, and is recorded in the original task's run (an
-//! entry of `muster runs`). There are two ways to retry a task:
+//! Retries tasks. Each retry gets a new task number, and is recorded in the original task's run.
+//! There are two ways to retry a task:
 //!
 //! - Normally the master repeats the task from its stored description. If this host submitted the
 //!   task, it first *amends* the task: it uploads the input files again, so that the user's

@@ -14,7 +14,7 @@ use crate::{Client, ClientError};
 #[derive(Debug, Default)]
 pub(super) struct CheckedOutputs {
     /// The tasks that have lost an output: the file is missing, or another task has replaced it.
-    /// Each task is given by its identity, a digest of its command and file names.
+    /// Each task is given by its identity.
     pub lost: BTreeSet<u64>,
     /// Whether a program other than Muster has changed an output. Tasks may not overwrite a changed
     /// file.

@@ -1,8 +1,7 @@
 //! Submits a command's tasks, and writes two local files from which later commands find them. The
-//! run's *record* describes the tasks, and the *index* lists the ids that the master gave them.
+//! run's record describes the tasks, and the index lists the ids that the master gave them.
 //!
-//! A resumed run may also *adopt* tasks: it waits for an earlier run's tasks instead of submitting
-//! them again.
+//! A resumed run may also adopt tasks.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -333,8 +332,8 @@ impl Submitter {
     }
 }
 
-/// Makes the plan's tasks join a *submit*: a group of tasks that the master knows by a random key.
-/// Also attaches the signed output directory to the tasks.
+/// Makes the plan's tasks join a submit, which the master knows by a random key. Also attaches the
+/// signed output directory to the tasks.
 ///
 /// If the tasks have no key yet, starts a new submit and returns the signed command-line arguments,
 /// which the master stores for retries.

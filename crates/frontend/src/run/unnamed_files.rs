@@ -2,8 +2,8 @@
 //! directory although their command does not mention them.
 //!
 //! For example, a program opens `config.ini` by itself. The user edits that file and resumes the
-//! command. The resume *keeps* the tasks that have succeeded, that is, does not run them again,
-//! because unnamed files never cause a rerun. It must therefore warn about the change.
+//! command. The resume keeps the tasks that have succeeded, because unnamed files never cause a
+//! rerun. It must therefore warn about the change.
 //!
 //! Directory snapshots show whether a file changed during a run or after it. A snapshot has a
 //! *stamp* for each file, a hash of its size and modification time.

@@ -1,5 +1,5 @@
-//! Keeps *unplaced* results: those that cannot be written to their destinations, for example
-//! because the disk is full.
+//! Keeps unplaced results: those that cannot be written to their destinations, for example because
+//! the disk is full.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

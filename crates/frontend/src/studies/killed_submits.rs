@@ -21,9 +21,9 @@ pub async fn complete_index(client: &Client) -> Result<SubmittedTasks, CommandEr
     let mut index = SubmittedTasks::read(client.numbering().await?.master)?;
     let state = dirs::state()?;
     let mut seen_keys = BTreeSet::new();
-    // The master identifies a submit by a *key*, and a resumed command may reuse an earlier
-    // command's key. Unrecorded tasks belong to the newest command with their key, so go from
-    // newest to oldest and handle each key once.
+    // The master identifies a submit by a key, and a resumed command may reuse an earlier command's
+    // key. Unrecorded tasks belong to the newest command with their key, so go from newest to
+    // oldest and handle each key once.
     for command in index.commands.iter().rev() {
         if let Some((key, run)) = command.key.zip(command.run)
             && seen_keys.insert(key)

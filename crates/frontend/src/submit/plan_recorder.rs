@@ -30,7 +30,7 @@ pub(crate) struct PlanRecorder {
     writer: RecordWriter,
     /// The run, and whether this is its original submit or a retry.
     part: RunPart,
-    /// Computes each task's identity, a digest by which later runs recognise the task.
+    /// Computes each task's identity.
     identities: TaskIdentities,
     fingerprinter: Fingerprinter,
     output_dir: PlaceholderText,

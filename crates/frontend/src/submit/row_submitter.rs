@@ -1,7 +1,4 @@
-//! Submits the tasks of one command (its *ensemble*) in order.
-//!
-//! Each task comes from one *row* of arguments. A task's *position* is its index among the tasks to
-//! submit. For example, if a resumed command skips rows 0 to 4, then row 5 is at position 0.
+//! Submits the tasks of an ensemble in order.
 //!
 //! There are two forms of `Submit` frame. A frame with one template lists its rows. A frame with
 //! several templates does not, so the master counts on from the last submitted row: after row 9,

@@ -1,9 +1,9 @@
-//! Submits an *ensemble*: the tasks of one command, one task per *row* of arguments.
+//! Submits an ensemble.
 //!
-//! The *template*, the settings and files that all tasks share, is prepared first. The tasks follow
-//! in batches called *parts*, so that the first tasks run while the files of later tasks are still
-//! being read. If the master is short of disk space, a part is split further into *groups*, and
-//! each group waits until the previous group's tasks have ended.
+//! The template is prepared first. The tasks follow in batches called *parts*, so that the first
+//! tasks run while the files of later tasks are still being read. If the master is short of disk
+//! space, a part is split further into *groups*, and each group waits until the previous group's
+//! tasks have ended.
 
 use std::ops::Range;
 use std::path::PathBuf;

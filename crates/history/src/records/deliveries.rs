@@ -1,7 +1,4 @@
 //! Finds the task that produced a local file, using this computer's records of earlier runs.
-//!
-//! A *run* is one `muster run` or `muster submit`. A *delivery* is the download of one result file
-//! to a local path.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -223,8 +223,7 @@ impl RunStart {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunEntry {
-    /// The identities of the tasks that are still open, which the run is going to execute. A task's
-    /// identity is a digest by which the task is matched across runs.
+    /// The identities of the tasks that are still open, which the run is going to execute.
     Open(Vec<u64>),
     /// The identities of the earlier tasks that a resume has kept or adopted.
     Inherited(Vec<u64>),

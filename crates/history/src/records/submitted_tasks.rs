@@ -1,13 +1,12 @@
-//! Remembers which *run* (one `muster run` or `muster submit` on this computer) created each task.
-//! There is one index file per master, `records/masters/ID`.
+//! Remembers which run created each task. There is one index file per master, `records/masters/ID`.
 //!
 //! The master knows a task by its id, but a run's record knows it by its *row*, counted from 0. The
 //! index maps ids to rows in consecutive stretches (`RowRun`), such as "tasks 50 to 59 are rows 0
 //! to 9". A task's *number* in its run is its row plus 1.
 //!
 //! An id alone can be ambiguous, because a master that has lost task 50 may give that id to a new
-//! task. Each id is therefore stored with the *incarnation* (one start of the master) that issued
-//! it. An entry only applies if the master's numbering still has the same incarnation for the id.
+//! task. Each id is therefore stored with the incarnation that issued it. An entry only applies if
+//! the master's numbering still has the same incarnation for the id.
 //!
 //! The index also holds data that belongs to no single run: the names by which the master was
 //! reached, the order of the commands, and what `muster wait` has reported.

@@ -1,8 +1,7 @@
 //! The settings of Muster's Work Queue-compatible API.
 //!
-//! A setting applies to the whole queue or to one category (a named group of tasks). For each task,
-//! the settings are converted to a `Template`, which holds the resources and scheduling policy of a
-//! Muster task.
+//! A setting applies to the whole queue or to one category. For each task, the settings are
+//! converted to a `Template`.
 
 use std::collections::BTreeMap;
 

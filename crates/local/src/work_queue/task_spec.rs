@@ -55,7 +55,7 @@ pub struct ServerCall {
 /// An input or output.
 #[derive(Clone, Debug)]
 pub struct TaskFile {
-    /// The name in the sandbox, the directory in which the task runs.
+    /// The name in the sandbox.
     pub remote: String,
     pub spec: FileSpec,
 }

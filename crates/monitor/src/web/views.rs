@@ -1,7 +1,7 @@
 //! Maps the dashboard's URLs to pages, and requests the data for each page.
 //!
-//! The data comes from followers. A follower polls one project's master, or the catalog (the
-//! service that lists all projects), and keeps the latest answers.
+//! The data comes from followers. A follower polls one project's master, or the catalog, and keeps
+//! the latest answers.
 
 use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;

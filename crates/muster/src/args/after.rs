@@ -1,4 +1,4 @@
-//! Options such as `--after`, which make new tasks wait for earlier tasks, their predecessors.
+//! Options such as `--after`, which make new tasks wait for their predecessors.
 
 use clap::Args;
 use muster_frontend::{Client, to_ranges};

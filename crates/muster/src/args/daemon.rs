@@ -43,8 +43,7 @@ pub struct DaemonArgs {
 }
 
 impl DaemonArgs {
-    /// Returns whether the process belongs to an embedded federation, that is, to the temporary
-    /// daemons that a command starts for its own use.
+    /// Returns whether the process belongs to an embedded federation.
     pub fn is_embedded(&self) -> bool {
         self.with_parent.is_some()
     }

@@ -1,8 +1,8 @@
 //! The `--resume*` and `--dry-run` options of `run` and `submit`.
 //!
-//! This computer keeps a record of each *run*, that is, each invocation of these commands. A resume
-//! uses the records to skip tasks that need not run again. For example, if 3 of 100 tasks failed,
-//! repeating the command with `--resume-failed` runs only those 3.
+//! This computer keeps a record of each run. A resume uses the records to skip tasks that need not
+//! run again. For example, if 3 of 100 tasks failed, repeating the command with `--resume-failed`
+//! runs only those 3.
 
 use std::sync::Arc;
 
@@ -54,8 +54,8 @@ pub struct Replay {
     pub run: UnfinishedRun,
     /// Options given to `muster retry` that override the original command's options.
     pub changes: OptionChanges,
-    /// The tasks that the run waits for (its predecessors), for example because of `--after`. A
-    /// predecessor that has been retried is replaced by its latest retry.
+    /// The run's predecessors, for example because of `--after`. A predecessor that has been
+    /// retried is replaced by its latest retry.
     pub dependencies: Vec<TaskDependency>,
     /// Predecessors that need not be waited for, because a later run has delivered their results.
     pub satisfied_predecessors: TaskSet,
@@ -84,7 +84,7 @@ impl PlanningArgs {
     pub fn override_options(&self, spec: &mut EnsembleSpec) {
         if let Some(Replay { changes, run, .. }) = &self.replay {
             if let Some(map) = &run.map {
-                // An empty master name means a local run, which starts its own master.
+                // An empty master name means a local run.
                 let hosts =
                     if run.start.master.is_empty() { TaskHosts::Own } else { TaskHosts::Others };
                 *spec = map.to_ensemble(hosts, spec.settings.in_place.take());

@@ -68,7 +68,7 @@ impl RecordedRunArgs {
     /// task's entry. Returns `None` if the caller should ask a master instead.
     ///
     /// If neither `--run` nor a master is given, the most recent run is used, but only if it was
-    /// local, that is, started its own master.
+    /// local.
     ///
     /// # Errors
     /// Fails if the record is unreadable or lacks the task.
@@ -99,7 +99,7 @@ impl RecordedRunArgs {
     }
 }
 
-/// Returns whether a run was local, that is, started its own master.
+/// Returns whether a run was local.
 ///
 /// In the current record format (`has_fingerprints`), an empty master name proves that the run was
 /// local. A record in the older format must be read in full to find out.

@@ -51,8 +51,8 @@ pub struct SubmitArgs {
 }
 
 impl SubmitArgs {
-    /// Returns the ensemble (the set of tasks) that the options describe. The output directory may
-    /// contain placeholders, so it is added to `result_paths`, which are expanded for each task.
+    /// Returns the ensemble that the options describe. The output directory may contain
+    /// placeholders, so it is added to `result_paths`, which are expanded for each task.
     pub fn spec(&self, in_place: Option<InPlace>) -> EnsembleSpec {
         let output_dir = os_text::encode(self.receive.output_dir().as_os_str().as_encoded_bytes());
         let mut spec = EnsembleSpec {

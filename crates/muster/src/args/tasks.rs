@@ -1,4 +1,4 @@
-//! Options that describe an ensemble: the tasks that one `run` or `submit` command creates.
+//! Options that describe the ensemble of a `run` or `submit` command.
 
 #[cfg(test)]
 mod parity;

@@ -32,8 +32,8 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
     let (count, is_submitter) = master.with_client(async |client| {
         // A master that has lost a task may have reissued its number to a different task.
         check_not_reissued(&text, &name, &client.numbering().await?)?;
-        // A site's reserve is a set of waiting tasks that it may start while disconnected. The
-        // master cannot tell whether such tasks still match `waiting` or `running`.
+        // The master cannot tell whether the tasks in a site's reserve still match `waiting` or
+        // `running`.
         if tasks.is_by_state()
             && let Some(reserve) =
                 unreachable_reserves(&client.status().await?).find(|reserve| reserve.tasks > 0)

@@ -1,8 +1,7 @@
 //! `muster down`: stops what `muster up` has started.
 //!
 //! Two mechanisms keep a project running when its master disappears, so this command disables both.
-//! A standby master on another host would take over. Each site would also start its *reserve*:
-//! waiting tasks that the master sent in advance, in case of an outage.
+//! A standby master on another host would take over. Each site would also start its reserve.
 
 use clap::Args;
 use muster_deploy::cluster::batch_system::PoolChoice;
@@ -39,8 +38,8 @@ pub struct DownArgs {
     name: Option<String>,
 }
 
-/// Removes the pools (the batch jobs that run workers), then the foreman, then the master. Results
-/// flow in that direction, so each part can still pass its last results on.
+/// Removes the pools, then the foreman, then the master. Results flow in that direction, so each
+/// part can still pass its last results on.
 pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     let Some(name) = args.name.clone().map_or_else(default_target, |name| Ok(Some(name)))? else {
         return print("no project is up\n");

@@ -78,7 +78,7 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
         return Err(NoParent { option }.into());
     }
     // Enable discovery even without a catalog, because a parent may announce a catalog later. The
-    // exception is an embedded foreman, which a command has started only for its own use.
+    // exception is an embedded foreman.
     let discovery = discovery
         .or_else(|| (!args.daemon.is_embedded()).then(|| args.discovery.without_catalog()));
     let state_dir = match &args.daemon.state_dir {

@@ -100,8 +100,7 @@ impl JournalRole {
     fn of(first: &[u8]) -> JournalRole {
         match (master::MasterEvent::decode(first), catalog::CatalogRecord::decode(first)) {
             // The bytes of a replica's `Created` record can also decode as `Opened` with epoch 0,
-            // if the replica joined an existing catalog. A real master's epoch (its start counter)
-            // is at least 1.
+            // if the replica joined an existing catalog. A real master's epoch is at least 1.
             (Ok(master::MasterEvent::Opened(opened)), _) if opened.epoch.0 > 0 => {
                 JournalRole::Master
             }

@@ -1,7 +1,4 @@
 //! `muster master`: runs a project's master. The subcommands manage backups and the standby.
-//!
-//! An embedded master is a temporary one that a command such as `muster run` starts for its own
-//! use.
 
 mod backup;
 mod standby;
@@ -141,8 +138,7 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
         },
         resources: counted_resources(&args.resource)?,
         site_grace: args.site_grace.grace(),
-        // A reserve is a set of waiting tasks that a site may start while the master is
-        // unreachable. An embedded master gives none, because its state is not durable.
+        // An embedded master gives no reserves, because its state is not durable.
         reserves: if args.no_reserves {
             daemon::ReservePolicy::SwitchedOff
         } else if args.daemon.is_embedded() {

@@ -1,4 +1,4 @@
-//! `muster pool`: manages pools, which start and stop workers on demand.
+//! `muster pool`: manages pools.
 //!
 //! These commands read and edit the pool directories in a foreman's state directory. The foreman
 //! runs the pools.

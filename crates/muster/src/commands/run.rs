@@ -1,7 +1,7 @@
 //! `muster run`: runs one task per argument, and waits for the results.
 //!
-//! By default, it starts an embedded federation: a temporary master, foremen and workers on this
-//! host. With `--on` or `--master`, it uses a running master instead.
+//! By default, it starts an embedded federation. With `--on` or `--master`, it uses a running
+//! master instead.
 
 mod all_nodes;
 mod backend;
@@ -134,8 +134,7 @@ pub struct RunArgs {
     keep: bool,
 }
 
-/// Plans the tasks and runs them. When resuming an earlier run, it skips the *kept* tasks: the
-/// tasks whose earlier results are kept.
+/// Plans the tasks and runs them. When resuming an earlier run, it skips the kept tasks.
 pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     // With `--in-place`, tasks run in this directory, which workers recognise by a marker file.
     // Unless the master is embedded, tasks can run after this command exits, so the marker stays.

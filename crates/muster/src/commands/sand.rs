@@ -1,5 +1,4 @@
-//! `muster sand`: finds and aligns overlapping reads for genome assembly. A read is a short DNA
-//! sequence produced by a sequencing machine.
+//! `muster sand`: finds and aligns overlapping reads for genome assembly.
 
 mod align;
 mod filter;

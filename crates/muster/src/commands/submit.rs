@@ -1,4 +1,4 @@
-//! `muster submit`: submits an ensemble (one task per argument) to a running master.
+//! `muster submit`: submits an ensemble to a running master.
 
 use std::io::{self, Write};
 
@@ -128,8 +128,8 @@ fn estimate_size(args: &SubmitArgs, plan: &RunPlan) -> QueueSize {
     let task = TaskBody { argv, ..TaskBody::default() };
     let count = count.saturating_add(args.on_done.is_some().into());
     let bytes = count.saturating_mul(task.weight() as u64);
-    // Consecutive tasks share one template (their common settings) while they request the same
-    // resources. For example, tasks that request 1, 1, 4 and 1 cores need three templates.
+    // Consecutive tasks share one template while they request the same resources. For example,
+    // tasks that request 1, 1, 4 and 1 cores need three templates.
     let requests = (0..).map_while(|row| ensemble.request_of(row));
     let mut previous_request = None;
     let templates =

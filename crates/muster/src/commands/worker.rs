@@ -1,8 +1,7 @@
-//! `muster worker`: runs tasks on this host for a parent, which is a foreman or a master.
+//! `muster worker`: runs tasks on this host for a parent.
 //!
 //! Inside a batch job, the worker's resources default to the job's *grant*: the cores, memory, GPUs
-//! and time that the batch system has allocated. An *embedded* worker is started by another
-//! command, such as a local `muster run`, and exits with that command.
+//! and time that the batch system has allocated.
 
 mod named_master;
 mod timed_exit;

@@ -1,6 +1,4 @@
 //! `--dry-run`: prints each task's command line and, with `--files`, its inputs and outputs.
-//!
-//! An ensemble is the list of a command's tasks, and a row is a task's position in that list.
 
 use std::fmt::Write as _;
 use std::io::{self, Write};

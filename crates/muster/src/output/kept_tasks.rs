@@ -1,4 +1,4 @@
-//! Reports the *kept* tasks: `--resume` keeps their earlier results instead of running them again.
+//! Reports the tasks that `--resume` keeps.
 
 use muster_describe::syntax::Syntax;
 use muster_frontend::run::ResumeNotes;

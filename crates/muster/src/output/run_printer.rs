@@ -1,8 +1,7 @@
 //! Prints the output, failures and warnings of tasks as they end, for the commands `run`, `submit`,
 //! `wait`, `retry` and `exec`.
 //!
-//! Tasks that this command created form its *ensemble*, with one *row* of arguments per task. For
-//! example, `muster run gzip ::: a b` has two rows. `muster wait` instead receives tasks that
+//! Tasks that this command created form its ensemble. `muster wait` instead receives tasks that
 //! earlier commands submitted, so its tasks may belong to several different submits.
 
 use std::collections::BTreeMap;

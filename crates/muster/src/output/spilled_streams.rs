@@ -10,7 +10,7 @@ use muster_frontend::StreamContents;
 
 use super::streams::TaggedStreams;
 
-/// An on-disk map from a task's row (its position in the arguments) to its output.
+/// An on-disk map from a task's row to its output.
 #[derive(Debug)]
 pub struct SpilledStreams {
     dir: PathBuf,

@@ -1,5 +1,5 @@
-//! Records the size of each pool (a group of workers that a foreman starts) over time. The sizes
-//! form a step function with a bounded number of steps.
+//! Records the size of each pool over time. The sizes form a step function with a bounded number of
+//! steps.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Aligns two reads (sequenced DNA fragments) without SIMD. This version keeps the whole score
-//! matrix. It is used for long reads and for printing the matrix.
+//! Aligns two reads without SIMD. This version keeps the whole score matrix. It is used for long
+//! reads and for printing the matrix.
 
 use super::{
     Alignment, AlignmentStep, Method, OUT_OF_BAND_SCORE, best_end, end_ranges, trace_back,

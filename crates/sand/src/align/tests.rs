@@ -1,10 +1,10 @@
-//! Tests the alignment of two DNA fragments.
+//! Tests the alignment of two reads.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// Generates a read (a DNA fragment, with its bases coded 0 to 3) and a mutated copy.
+/// Generates a read (with its bases coded 0 to 3) and a mutated copy.
 fn similar_reads() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
     let first = proptest::collection::vec(0_u8..4, 1..120);
     let mutations = proptest::collection::vec((0_usize..120, 0_u8..12), 0..12);

@@ -1,4 +1,4 @@
-//! Aligns two reads (sequenced DNA fragments) with SIMD, sixteen score matrix cells at a time.
+//! Aligns two reads with SIMD, sixteen score matrix cells at a time.
 //!
 //! The matrix has a column i for each base of the first read, and a row j for each base of the
 //! second. A cell's score depends on its left, upper and upper-left neighbours, so the cells of a

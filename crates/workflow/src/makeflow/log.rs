@@ -105,8 +105,7 @@ pub struct Success {
 /// preserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RuleStamp {
-    /// Covers the rule's variables and arguments, and the sizes and times of its source files (the
-    /// inputs that no rule produces).
+    /// Covers the rule's variables and arguments, and the sizes and times of its source files.
     pub inputs: [u64; 2],
     /// Covers the sizes and times of the outputs.
     pub outputs: [u64; 2],

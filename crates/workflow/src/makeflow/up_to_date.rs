@@ -65,9 +65,8 @@ pub enum RuleStatus {
 /// 3. Since that success, no rule that produces one of its inputs or outputs has started.
 /// 4. Its variables, arguments and [context](super::RuleContext) are unchanged. Variables that only
 ///    affect resources or placement are ignored.
-/// 5. Its source files (inputs that no rule produces) have the same sizes and times as when it
-///    started. For a source directory, either that holds for every file in it, or no inode in it
-///    has changed since the rule read it.
+/// 5. Its source files have the same sizes and times as when it started. For a source directory,
+///    either that holds for every file in it, or no inode in it has changed since the rule read it.
 /// 6. Its outputs have the same sizes and times as when it ended, or were garbage-collected and are
 ///    not final outputs. In an output directory, only the files that the rule created are compared.
 ///

@@ -1,5 +1,5 @@
 //! The temperature ladder of a replica exchange, in which copies of a simulation run at different
-//! temperatures and neighbours occasionally swap. Each temperature is called a rung.
+//! temperatures and neighbours occasionally swap.
 
 use std::fmt;
 

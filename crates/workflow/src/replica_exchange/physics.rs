@@ -1,7 +1,7 @@
 //! Checks that the results of a replica exchange are physically plausible.
 //!
 //! Replica exchange simulates copies of a system on a ladder of rising temperatures, and swaps the
-//! copies on neighbouring *rungs* of the ladder. Whatever the system, the mean energy should rise
+//! copies on neighbouring rungs of the ladder. Whatever the system, the mean energy should rise
 //! with the temperature, and some but not all swaps should be accepted.
 
 use super::{Statistics, SwapStats};

@@ -3,8 +3,8 @@
 //! oscillator, for which the results are known.
 //!
 //! The potential energy at temperature T is distributed as exp(-E/T)/T, so its mean and standard
-//! deviation are both T. Two neighbouring temperatures with the ratio r accept the fraction
-//! 2 / (1 + r) of their swaps. The list of temperatures is the *ladder*, and each one is a *rung*.
+//! deviation are both T. Two neighbouring temperatures with the ratio r accept the fraction 2 /
+//! (1 + r) of their swaps.
 //!
 //! The arguments of `plan` are the coldest and hottest temperature, the number of rungs, the seed,
 //! and the number of equilibration rounds: initial rounds that the statistics leave out.

@@ -1,7 +1,6 @@
 //! Looks up files in site storage, and checks that it is writable.
 //!
-//! Site storage is a directory that a site's foreman makes available to tasks. The master forwards
-//! each request to that foreman.
+//! The master forwards each request to the site's foreman.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;

@@ -2,8 +2,7 @@
 //!
 //! For example, a client submits task 5. The master is then restored from a backup that ends at
 //! task 3, and gives number 5 to somebody else's task. Recreating the project has the same effect.
-//! To detect this, each start of a master has a unique id, its *incarnation*, and a `Numbering`
-//! records which incarnation issued each task number.
+//! To detect this, a `Numbering` records which incarnation issued each task number.
 //!
 //! It is enough to check the highest number that the client has used. Numbers are issued in order,
 //! so a backup that contains task 5 also contains tasks 1 to 4.
@@ -29,8 +28,8 @@ struct CheckState {
     highest_used: TaskId,
     /// The wire version of the last connection.
     version: u16,
-    /// The master's epoch, a counter that rises with each start. Set only for an older master (wire
-    /// version 8 or earlier), which has no incarnations.
+    /// The master's epoch. Set only for an older master (wire version 8 or earlier), which has no
+    /// incarnations.
     older_master_epoch: Option<u32>,
 }
 

@@ -4,8 +4,7 @@
 //! Small files are requested together, as a *pack* that shares one stream. A pack is written to
 //! disk and published in one or more *batches*. Large downloads resume after an interruption.
 //!
-//! A *direct output* is a file that a worker on this host has left on the local file system. It is
-//! moved instead of downloaded.
+//! A direct output is moved instead of downloaded.
 
 use std::io;
 use std::path::{Path, PathBuf};

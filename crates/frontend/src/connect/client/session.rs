@@ -49,8 +49,7 @@ pub(super) enum SessionRequest {
     Pools(Pools),
     /// Make the master forget a lost site. The request has no reply.
     ForgetSite(ForgetSite),
-    /// Make the master withdraw the reserves before it stops. Reserves are tasks that sites may
-    /// start while the master is unreachable. The request has no reply.
+    /// Make the master withdraw the reserves before it stops. The request has no reply.
     WithdrawReserves,
 }
 
@@ -59,7 +58,7 @@ pub(super) enum SessionRequest {
 pub(super) enum ReplySender {
     /// The reply to the submit with this sequence number.
     Submitted(u64, oneshot::Sender<Result<Vec<TaskRange>, SubmitRefusal>>),
-    /// Confirms that task keys, which deduplicate submitted tasks, were released.
+    /// Confirms that task keys were released.
     Released(oneshot::Sender<()>),
     /// The number of cancelled tasks.
     Cancelled(oneshot::Sender<u64>),

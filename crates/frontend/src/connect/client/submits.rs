@@ -1,8 +1,6 @@
 //! Submits and updates tasks, and queries earlier submits.
 //!
-//! A *submit* is a set of tasks that a user submitted together, identified by a `SubmitKey`. It may
-//! take several `Submit` frames. Each frame has a template with the settings that its tasks share,
-//! and a body for each task.
+//! A submit may take several `Submit` frames. Each frame has a template and a body for each task.
 
 use std::sync::Arc;
 

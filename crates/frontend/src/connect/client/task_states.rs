@@ -1,7 +1,7 @@
 //! Asks a master which tasks exist, and what their states are.
 //!
-//! A task's *identity* is its number plus the *incarnation* (one start of the master) that issued
-//! it. Unlike the number alone, it stays unique when a master is restored from a backup.
+//! A task's *identity* is its number plus the incarnation that issued it. Unlike the number alone,
+//! it stays unique when a master is restored from a backup.
 
 use std::collections::BTreeMap;
 

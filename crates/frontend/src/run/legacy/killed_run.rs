@@ -1,8 +1,8 @@
 //! Finds the tasks that an earlier release's `muster run --on` left at a master when it was killed.
 //!
-//! The master stores the tasks of one command as a *submit*, identified by a key. Those releases
-//! derived the key from the job log file, and stored a digest of each task at the master. A run
-//! may also have listed its tasks in a local `ResumeFile`, so both places are searched.
+//! The master stores the tasks of one command as a submit, identified by a key. Those releases
+//! derived the key from the job log file, and stored a digest of each task at the master. A run may
+//! also have listed its tasks in a local `ResumeFile`, so both places are searched.
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};

@@ -24,8 +24,7 @@ pub struct ResumeFile {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Line {
-    /// The *incarnation* that assigned the following task ids. A master gets a new incarnation each
-    /// time it starts. The oldest releases omit this line.
+    /// The incarnation that assigned the following task ids. The oldest releases omit this line.
     Incarnation(Incarnation),
     /// Submitted tasks, each with its row number in the run.
     Submitted(Vec<(TaskId, u64)>),

@@ -1,5 +1,4 @@
-//! `muster master hand-over`, `allow-standby` and `deny-standby`: manage a project's standby, a
-//! second master that mirrors the primary and can take over.
+//! `muster master hand-over`, `allow-standby` and `deny-standby`: manage a project's standby.
 
 use clap::Args;
 use muster_deploy::cluster::primary;

@@ -1,4 +1,4 @@
-//! `muster pool add`: defines a pool, from which a foreman starts workers on demand.
+//! `muster pool add`: defines a pool.
 
 use clap::Args;
 use muster_deploy::cluster::daemon::Daemon;

@@ -1,5 +1,5 @@
-//! `muster retry --run`: finishes an earlier run, that is, one invocation of `muster run` or
-//! `muster submit`. The rows of the run show which tasks have succeeded.
+//! `muster retry --run`: finishes an earlier run. The rows of the run show which tasks have
+//! succeeded.
 //!
 //! For a `muster submit` whose rows all have tasks at the master, the unsuccessful tasks are retried
 //! by number, so that their dependents are retried too. In every other case, the recorded command

@@ -1,5 +1,4 @@
-//! Starts or connects to the federation (a master, its foremen and their workers) that executes a
-//! `muster run`.
+//! Starts or connects to the federation that executes a `muster run`.
 
 use muster_describe::ensemble::Ensemble;
 use muster_describe::task_options::{InheritedVariables, select_variables};

@@ -233,10 +233,9 @@ struct LoggedOutcome {
 
 /// Maps each logged task's position to whether it succeeded. A task's last line takes precedence.
 ///
-/// A position is a task's index in the current ensemble, starting at 0. A logged task is first
-/// looked up by its number in the log. If the arguments have changed, that number may now belong to
-/// another command. For example, `x` moves from task 1 to task 2 when `::: x` becomes `::: w x`.
-/// The ensemble is then searched for the logged command.
+/// A logged task is first looked up by its number in the log. If the arguments have changed, that
+/// number may now belong to another command. For example, `x` moves from task 1 to task 2 when
+/// `::: x` becomes `::: w x`. The ensemble is then searched for the logged command.
 fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BTreeMap<u64, bool>> {
     let mut outcomes: BTreeMap<u64, LoggedOutcome> = BTreeMap::new();
     // Accept two spellings of each command, because earlier releases logged the file names used in

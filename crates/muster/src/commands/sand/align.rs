@@ -1,5 +1,4 @@
-//! `muster sand align`: aligns pairs of reads (sequenced DNA fragments) that may overlap. A pair is
-//! a candidate if its reads share a k-mer, a substring of k bases.
+//! `muster sand align`: aligns pairs of reads that may overlap.
 //!
 //! The pairs are split into blocks. The program that aligns one block is called the kernel. It is
 //! either the hidden `align-kernel` subcommand or an external program.

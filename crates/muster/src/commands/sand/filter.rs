@@ -1,6 +1,4 @@
-//! `muster sand filter`: finds pairs of reads (sequenced DNA fragments) that may overlap.
-//!
-//! Two reads may overlap if they have a piece of k bases in common, called a k-mer.
+//! `muster sand filter`: finds pairs of reads that may overlap.
 
 use std::fs;
 use std::path::PathBuf;

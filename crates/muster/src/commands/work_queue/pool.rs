@@ -1,5 +1,5 @@
 //! Translates the options of `work_queue_factory` into a Muster pool, and runs that pool. The pool
-//! starts workers, on this host or in batch jobs, for one manager (Work Queue's term for a master).
+//! starts workers, on this host or in batch jobs, for one manager.
 
 use std::collections::BTreeMap;
 use std::fs::File;

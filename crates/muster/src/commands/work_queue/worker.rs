@@ -1,5 +1,4 @@
-//! `work_queue_worker`: translates Work Queue's worker options and runs `muster worker`. A manager
-//! is Work Queue's term for a master.
+//! `work_queue_worker`: translates Work Queue's worker options and runs `muster worker`.
 
 use std::env;
 use std::fs::File;

@@ -17,8 +17,8 @@ use crate::table::Table;
 /// Renders the overview page. The `window` query parameter selects the chart's time range.
 pub fn overview(project: &LiveProject, query: &str) -> Markup {
     let pools = Some(tables::pools(&project.overview.status, None));
-    // A pool is a group of workers that a foreman starts, and its row is labelled `site/pool`. Hide
-    // the table if it only has rows for workers outside any pool.
+    // A pool's row is labelled `site/pool`. Hide the table if it only has rows for workers outside
+    // any pool.
     let pools = pools.filter(|pools| pools.rows.iter().any(|row| row[0].contains('/')));
     let sites = [site_table(project)].into_iter().chain(pools.iter().map(Table::html));
     all([

@@ -1,4 +1,4 @@
-//! Renders a progress bar for each submit (a batch of tasks that were submitted together).
+//! Renders a progress bar for each submit.
 
 use std::cmp::Reverse;
 

@@ -1,5 +1,4 @@
-//! Moves direct outputs to their destinations. A direct output is a file that a local worker left
-//! in the command's temporary directory instead of sending it to the master.
+//! Moves direct outputs to their destinations.
 //!
 //! A file that is created in a directory can inherit the directory's group and access control list,
 //! but a renamed file does not. Where that would make a difference, the output is copied instead of
