@@ -13,7 +13,7 @@ fn backup_preserves_open_tasks_results_and_history() {
     let mut master = owner.start("p", "master --project p");
     let mut worker = owner.start("worker", format!("worker {}", master.address));
     // At the time of the backup, task 1 is delivered, task 2 has an undelivered result, and task 3
-    // is open (unfinished). Task 4 is submitted after the backup, so the restore loses it.
+    // is open. Task 4 is submitted after the backup, so the restore loses it.
     owner.output("submit --wait true");
     owner.output(format!("submit --output made -- {}", sh("seq 100000 > made")));
     until_true("the result is there", SOON, || {

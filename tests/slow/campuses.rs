@@ -1,8 +1,7 @@
 //! Tests federations with several sites and people: joining by invitation, revocation, roles, site
 //! rules, and data that stays at a site.
 //!
-//! `nd` is the name of an example site. The prefix `s3_` names a guarantee in
-//! `docs/reference/guarantees.md`.
+//! `nd` is the name of an example site.
 
 use std::fs;
 use std::path::Path;

@@ -1,8 +1,7 @@
 //! Tests that a full disk loses or truncates nothing, and that work resumes when space is freed.
 //!
 //! Each test mounts a small tmpfs, which requires root. For example, mounting `master-p` with size
-//! 32 limits the state directory of project `p`'s master to 32 MiB. Labels such as M6 refer to
-//! `docs/reference/guarantees.md`.
+//! 32 limits the state directory of project `p`'s master to 32 MiB.
 
 use std::fs;
 

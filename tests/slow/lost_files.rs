@@ -1,5 +1,4 @@
-//! Tests stores whose files are lost, or cannot be read for a while. The prefix `x10_` refers to
-//! guarantee X10 in `docs/reference/guarantees.md`.
+//! Tests stores whose files are lost, or cannot be read for a while.
 
 use std::fs;
 use std::os::unix::fs::{FileExt, PermissionsExt};

@@ -2,8 +2,7 @@
 //! are damaged in transit.
 //!
 //! A UDP proxy in front of the master injects the network faults. It also counts the bytes that
-//! pass `up` to the master and `down` from it. A `Ledger` is a file in which the tasks themselves
-//! log when they start and end.
+//! pass `up` to the master and `down` from it.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;

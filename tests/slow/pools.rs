@@ -1,7 +1,5 @@
 //! Tests pools, with which a foreman starts workers on demand for waiting tasks. The workers start
 //! locally, through a mock batch system, and on real Slurm and ssh servers.
-//!
-//! The prefix `b1_` refers to guarantee B1 in `docs/reference/guarantees.md`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,6 +1,5 @@
-//! Tests that a site runs its *reserve* while its master is unreachable (guarantee F8). The reserve
-//! is a set of waiting tasks, with their inputs, that the master hands to the site in advance. Also
-//! tests that workers keep their results while their foreman is down.
+//! Tests that a site runs its reserve while its master is unreachable (guarantee F8). Also tests
+//! that workers keep their results while their foreman is down.
 //!
 //! Each task blocks until the test calls `open_gate` for it, and logs its start and end in a
 //! `Ledger`. `Fixture::with_idle_timeout` sets how soon a silent connection is dropped. It is

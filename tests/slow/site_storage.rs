@@ -1,7 +1,6 @@
 //! Tests reading inputs from a site's storage (a directory or an object store), and writing outputs
 //! to it with `--output-to`. For example, `nd:results/x` is the file `x` in the storage that the
-//! site `nd` calls `results`. The tests inspect the storage directly. The prefixes `x12_` and `u2_`
-//! refer to `docs/reference/guarantees.md`.
+//! site `nd` calls `results`. The tests inspect the storage directly.
 
 use std::fs;
 use std::net::TcpStream;

@@ -1,5 +1,5 @@
 //! Tests failover between a primary master and its standby, which mirrors the primary's state on
-//! another host. The prefixes `m15_` and `c8_` refer to `docs/reference/guarantees.md`.
+//! another host.
 
 use std::fs;
 

@@ -1,5 +1,4 @@
 //! Tests where Muster stores its files, what happens when a file is lost, and `muster disk`.
-//! The prefix `x10_` refers to guarantee X10 in `docs/reference/guarantees.md`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Tests the monitoring views: `status`, `workers`, the dashboard and the reports. An observer (a
-//! read-only user) reads the views. The tests compare them with marker files that the tasks write.
+//! Tests the monitoring views: `status`, `workers`, the dashboard and the reports. An observer
+//! reads the views. The tests compare them with marker files that the tasks write.
 
 use std::collections::BTreeSet;
 use std::fs;

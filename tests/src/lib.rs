@@ -11,6 +11,9 @@
 //! to `docs/reference/guarantees.md`.
 //!
 //! Tests of a single process are next to that process's code.
+//!
+//! The tests use the terms of `muster-proto`. A fixture's *mark* is a unique string in the command
+//! line or environment of its processes. An *observer* is a read-only user.
 
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 #![allow(clippy::new_without_default, reason = "the constructors create directories")]

@@ -1,5 +1,4 @@
-//! Saves and restores checkpoints. A checkpoint is a snapshot of an interrupted task's files and
-//! output streams, from which the task's next attempt continues.
+//! Saves and restores checkpoints.
 //!
 //! `named_state` decides whether an attempt has saved anything, `restore` copies a snapshot into a
 //! sandbox, and this module builds a snapshot from the collected files.

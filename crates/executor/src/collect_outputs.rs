@@ -1,6 +1,6 @@
-//! Moves a task's output files from its sandbox into the content store after a run (one execution
-//! of the task). Up to a limit, each file is listed separately in the run's result. The remaining
-//! files, symbolic links and empty directories go into one tar archive, called the pack.
+//! Moves a task's output files from its sandbox into the content store after a run. Up to a limit,
+//! each file is listed separately in the run's result. The remaining files, symbolic links and
+//! empty directories go into one tar archive, called the pack.
 //!
 //! All processes of the task have exited by then, so files do not change while they are read. The
 //! files are untrusted, so no symbolic link is followed out of the sandbox. Unmodified inputs are

@@ -1,10 +1,10 @@
 //! Limits a task's disk space and number of files. Both are measured while the task runs, and once
 //! more after it exits.
 //!
-//! The limits cover the task's sandbox (its working directory) and its temporary directory. An
-//! input counts only by how much it has grown, so its original size must be known. That size is
-//! looked up by inode. If the sandbox is an overlayfs mount, it can also come from the read-only
-//! lower layer, which holds the unchanged inputs.
+//! The limits cover the task's sandbox and its temporary directory. An input counts only by how
+//! much it has grown, so its original size must be known. That size is looked up by inode. If the
+//! sandbox is an overlayfs mount, it can also come from the read-only lower layer, which holds the
+//! unchanged inputs.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::CString;

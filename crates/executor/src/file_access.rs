@@ -1,6 +1,6 @@
 //! Restricts the files that a task can access, so that it cannot read Muster's keys (guarantee P8).
 //! The restriction applies from the task's first instruction. It also applies to files that the
-//! supervisor (the process that starts the task) opens on the task's behalf.
+//! supervisor opens on the task's behalf.
 //!
 //! Normally, key files and state directories are hidden by a mount namespace or by Landlock, and a
 //! task may access everything else. A confined task (`Protection::Confined`) may access only an

@@ -1,5 +1,4 @@
-//! The worker's handle to the fork server, a small helper process that forks one supervisor process
-//! per slot. Each supervisor runs its slot's tasks.
+//! The worker's handle to the fork server.
 //!
 //! If a supervisor fails to start, the handle recreates missing directories, restarts the fork
 //! server if it has died, and tries once more.

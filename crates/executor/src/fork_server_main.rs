@@ -1,6 +1,5 @@
-//! The fork server's main loop. The fork server is a small helper process of the worker. It forks
-//! one supervisor process per slot to run tasks. It also finds out which *confinement* the system
-//! allows for supervisors: a mount namespace, a user namespace, or no namespace (`Subreaper`).
+//! The fork server's main loop. It finds out which *confinement* the system allows for supervisors:
+//! a mount namespace, a user namespace, or no namespace (`Subreaper`).
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,5 +1,5 @@
 //! Function servers: long-lived processes that stay in a worker slot and handle one function call
-//! after another. Each call is one run (one execution of a task).
+//! after another. Each call is one run.
 //!
 //! A server's standard input is a bidirectional socket; `docs/internals/servers.md` specifies the
 //! protocol. A server is as untrusted as a task, so the server and all its descendants are killed

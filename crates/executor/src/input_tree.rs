@@ -3,9 +3,8 @@
 //! A directory is transferred as archives of its small files plus separate large files. Together
 //! they form a **tree**, named by a digest of all parts.
 //!
-//! A worker executes each attempt (a *run*) in one of its slots. The slots share one copy of a tree
-//! through an overlay mount (`shared_trees.rs`). Without overlays, each slot keeps its own copy
-//! (`slot_trees.rs`).
+//! The slots share one copy of a tree through an overlay mount (`shared_trees.rs`). Without
+//! overlays, each slot keeps its own copy (`slot_trees.rs`).
 
 use std::collections::BTreeMap;
 use std::io;

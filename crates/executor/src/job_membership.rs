@@ -1,6 +1,5 @@
 //! Keeps tasks under the control of the batch system that runs the worker, while shielding them
-//! from terminal signals. This code runs in the fork server, the helper process from which all slot
-//! supervisors and tasks descend.
+//! from terminal signals. This code runs in the fork server.
 //!
 //! PBS measures, limits and suspends the processes in a job's session, so in a batch job the fork
 //! server stays in that session. Grid Engine suspends only the job's process group. That misses the

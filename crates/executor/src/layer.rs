@@ -1,15 +1,14 @@
 //! Gives a task a writable view of large inputs without copying them.
 //!
-//! A task runs in a sandbox directory, inside the directory of one of the worker's slots. The large
-//! inputs are hard-linked from the worker's file store into a directory next to the sandbox, called
-//! the *layer*. An overlay mount uses the layer as its lower directory and the sandbox as its upper
-//! directory, so the first write to an input copies it into the sandbox.
+//! The large inputs are hard-linked from the worker's file store into a directory next to the
+//! sandbox, called the *layer*. An overlay mount uses the layer as its lower directory and the
+//! sandbox as its upper directory, so the first write to an input copies it into the sandbox.
 //!
-//! An input directory that the worker has unpacked once for all its slots is called a *tree*, and
-//! becomes an additional lower directory.
+//! An input directory that the worker has unpacked once for all its slots becomes an additional
+//! lower directory.
 //!
-//! The mount exists only in the mount namespace of the slot's supervisor, the process that starts
-//! the task. It disappears with that process.
+//! The mount exists only in the mount namespace of the slot's supervisor. It disappears with that
+//! process.
 
 use std::ffi::{CStr, CString, OsStr};
 use std::io;

@@ -24,6 +24,18 @@
 //! Start reading at [`ForkServer`], then at `slot_supervisor`, the main loop of a supervisor.
 //! `docs/decisions/0002-slot-supervisor.md` explains this design and how it affects tasks.
 //!
+//! # Terms
+//!
+//! - A *slot* runs one task at a time. Its *sandbox* is the tasks' working directory.
+//! - A *function server* is a long-lived process in a slot that handles one function call after
+//!   another. Each call is one run.
+//! - A *tree* is a large input directory that is unpacked once and reused by later runs.
+//! - The *pack* is a tar archive of the outputs that are not returned as separate files.
+//! - A checkpoint is a *snapshot* of an interrupted task's files and output streams, from which the
+//!   task's next attempt continues.
+//! - The *marker* of an in-place task is a private directory on the user's file system. A *claim*
+//!   is a lock in the marker that keeps two attempts of the task from writing at the same time.
+//!
 //! # Where to change what
 //!
 //! - Which files a task sees: `sandbox.rs`, `place_inputs.rs`, `layer.rs` and `in_place.rs`.

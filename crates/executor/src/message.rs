@@ -1,5 +1,4 @@
-//! Messages between a worker and its slot supervisors, the processes that run its tasks. A *run* is
-//! one attempt at a task, not an invocation of `muster run`.
+//! Messages between a worker and its slot supervisors.
 //!
 //! Both sides are the same executable, so frames are not versioned. A frame is a four-byte
 //! little-endian length followed by a postcard value.
@@ -103,8 +102,8 @@ pub struct RunSpec {
     /// is looked up in the `PATH` from `environment`. A relative path with a slash is relative to
     /// the sandbox.
     pub argv: Argv,
-    /// The call's arguments, if this run is a call to a function server (a long-lived process that
-    /// handles many calls). A running server with the same program and environment is reused.
+    /// The call's arguments, if this run is a call to a function server. A running server with the
+    /// same program and environment is reused.
     pub call: Option<Argv>,
     /// Variables added to the shared environment. `MUSTER_SANDBOX`, `WORK_QUEUE_SANDBOX` and
     /// `TMPDIR` are set afterwards, and point into the slot.

@@ -1,7 +1,6 @@
 //! Keeps a task's processes from becoming orphans (guarantee W2).
 //!
-//! The fork server starts a supervisor process for each slot, and the supervisor starts the task's
-//! program. The code in this file runs in the supervisor.
+//! The code in this file runs in the supervisor.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! Places the inputs of a run (one execution of a task) in the sandbox.
+//! Places the inputs of a run in the sandbox.
 //!
 //! Most inputs come from the worker's content store. Small files are copied. Large files may be
 //! hard-linked or provided by an overlay mount, so this module also checks after the run whether
@@ -101,7 +101,6 @@ impl Sandbox {
         let mounted_inputs = self.mount_layer(store, run, work_depth)?;
         let current_dir = || RelPath::new(HERE).expect("the directory itself is a path");
         (self.enter(work_depth)).map_err(|error| staging_failure(&current_dir(), &error))?;
-        // A tree is a large input directory that is unpacked once and reused by later runs.
         let trees = InputTree::find_all(run);
         let is_outside_trees = |input: &&InputFile| !trees.iter().any(|tree| tree.contains(input));
         let inputs = run.inputs.iter().filter(is_outside_trees);

@@ -1,5 +1,4 @@
-//! Private copies of large inputs, which a worker slot reuses from one run (one execution of a
-//! task) to the next.
+//! Private copies of large inputs, which a worker slot reuses from one run to the next.
 //!
 //! Tasks get copies because they may modify their inputs, and because each input keeps its original
 //! permissions and modification time. Copying a large file every time would take longer than most

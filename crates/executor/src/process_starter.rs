@@ -1,5 +1,4 @@
-//! Spawns the fork server, the helper process from which a worker's slot supervisors and tasks
-//! descend.
+//! Spawns the fork server.
 //!
 //! Linux sends a process its parent-death signal when the *thread* that started it exits, even if
 //! the parent process lives on. A dedicated, long-lived thread therefore spawns the fork server.

@@ -1,12 +1,11 @@
-//! The main loop of a slot supervisor, the process that runs the tasks of one worker slot. It runs
-//! one task at a time, and reports the result once all of the task's processes are dead.
+//! The main loop of a slot supervisor. It runs one task at a time, and reports the result once all
+//! of the task's processes are dead.
 //!
-//! The worker sends runs (task attempts) over a socket. `execute` takes each run through these
-//! steps:
+//! The worker sends runs over a socket. `execute` takes each run through these steps:
 //!
 //! 1. It places the inputs in the sandbox, and prepares the software.
 //! 2. It starts the program. If the task is a function call, it instead sends the call to the
-//!    slot's function server, a long-lived process that handles many calls.
+//!    slot's function server.
 //! 3. `wait_for_end` enforces the limits, reads the worker's messages, and kills leftover
 //!    processes.
 //! 4. `build_result` stores the streams, the outputs and a checkpoint.
@@ -66,7 +65,7 @@ use super::usage_watch::UsageWatch;
 use crate::in_place::claim::Heartbeat;
 
 /// Runs a supervisor until the worker closes `link`. The process has just been forked from the fork
-/// server, the worker's helper process that starts all supervisors.
+/// server.
 pub(super) fn run_supervisor(
     request: &StartSupervisor,
     confinement: Confinement,

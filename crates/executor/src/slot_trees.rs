@@ -1,7 +1,7 @@
-//! Reuses large input directories (*trees*), so that they need not be unpacked for every task.
+//! Reuses large input directories (trees), so that they need not be unpacked for every task.
 //!
-//! A worker's *slot* runs one task at a time, and keeps its own copy of each tree. The copy is
-//! moved into the sandbox for a *run* (one execution of a task), and moved out afterwards.
+//! A worker's slot keeps its own copy of each tree. The copy is moved into the sandbox for a run,
+//! and moved out afterwards.
 //!
 //! A task may modify the copy. Before each reuse, every entry is therefore compared with its
 //! *stamp*: the file metadata recorded when it was unpacked. A task cannot hide a modification,

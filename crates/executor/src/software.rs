@@ -1,8 +1,8 @@
 //! Software that is shipped with tasks: packed conda or venv environments, and Apptainer images.
 //!
 //! A packed environment is unpacked once per worker, and is activated for each task. An image is
-//! used without unpacking. The worker's slots, each a process that runs one task at a time, share
-//! the unpacked environments and coordinate through these files:
+//! used without unpacking. The worker's slots share the unpacked environments and coordinate
+//! through these files:
 //!
 //! ```text
 //! software/DIGEST/          the environment

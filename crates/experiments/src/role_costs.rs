@@ -222,8 +222,8 @@ impl CostMeter {
         })
     }
 
-    /// Submits tasks in a new category (a group of tasks with common run time statistics). The
-    /// scheduler knows no run times for a new category, so workers do not prefetch tasks at first.
+    /// Submits tasks in a new category. The scheduler knows no run times for a new category, so
+    /// workers do not prefetch tasks at first.
     async fn submit(
         &mut self,
         bodies: Vec<TaskBody>,

@@ -5,11 +5,11 @@
 //! timers, journal                                           fetches, local effects
 //! ```
 //!
-//! [`run`] owns the state machine and runs its event loop, whose iterations are called turns. Each
-//! turn handles the inputs that have arrived, up to a limit, and starts every output without
-//! waiting for it. The turn then sends one batch to the journal and wakes each link that has new
-//! frames. Slow work (disks, transfers, handshakes, processes) runs in other async tasks and
-//! threads, whose results arrive as inputs, so a turn never blocks.
+//! [`run`] owns the state machine and runs its event loop. Each turn handles the inputs that have
+//! arrived, up to a limit, and starts every output without waiting for it. The turn then sends one
+//! batch to the journal and wakes each link that has new frames. Slow work (disks, transfers,
+//! handshakes, processes) runs in other async tasks and threads, whose results arrive as inputs, so
+//! a turn never blocks.
 //!
 //! Every queue is bounded. If the state machine falls behind, the driver pauses reading from links.
 //! If a peer stops reading, the driver disconnects it.
@@ -107,8 +107,7 @@ pub struct Copies {
     pub links: mpsc::Sender<Link>,
 }
 
-/// The parents to dial, and the parents that are connected. A parent is a master or foreman from
-/// which this process takes tasks.
+/// The parents to dial, and the parents that are connected.
 #[derive(Debug)]
 pub struct Parents {
     /// The current list of parents. Each is redialled for as long as it stays in the list.

@@ -7,6 +7,20 @@
 //! [`host`] detects this host's resources. A foreman also manages [`pools`] of workers in batch
 //! systems, and enforces its [`site_rules`].
 //!
+//! # Terms
+//!
+//! This crate also uses the terms of `muster-proto`, `muster-executor`, `muster-pool` and
+//! `muster-transport`.
+//!
+//! - A *mirror* is a standby's continuously updated copy of the primary's journal and files. To
+//!   *fence* a master is to stop it because another process has taken over.
+//! - A *claim* in the catalog binds a project's name to a master's id.
+//! - The *spool* is a foreman's durable state, rebuilt from its journal. It includes the results
+//!   that no master has acknowledged yet.
+//! - The *pool keeper* submits and cancels the jobs of a foreman's pools.
+//! - A *mark* records who wrote a file in site storage.
+//! - A *note* is a warning that `muster status` prints.
+//!
 //! # Where to change what
 //!
 //! - Holding replies until the journal is synced: `driver/journal_writer.rs` and

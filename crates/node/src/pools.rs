@@ -1,5 +1,5 @@
-//! Manages pools, the sets of batch jobs or SSH hosts on which a foreman starts workers.
-//! `muster_pool` decides what to submit and cancel; this module runs the batch system's commands.
+//! Manages the pools on which a foreman starts workers. `muster_pool` decides what to submit and
+//! cancel; this module runs the batch system's commands.
 //!
 //! Each pool has a directory with its definition, below the foreman's state directory. Threads in
 //! the foreman's process manage these pools, and notice within a second when `muster pool` edits a

@@ -1,10 +1,9 @@
-//! Executes task attempts (also called *runs*) for a worker's state machine, and reports their
-//! results.
+//! Executes task attempts for a worker's state machine, and reports their results.
 //!
-//! Attempts run in slots. Each slot consists of a supervisor process, which runs one attempt at a
-//! time, and an async task that talks to the supervisor. Slots are added whenever none is idle, and
-//! are never removed. The state machine limits the number of attempts, so the task runner needs no
-//! limit of its own. If a supervisor dies, its slot starts a new supervisor for the next attempt.
+//! Attempts run in slots. Each slot consists of a supervisor process and an async task that talks
+//! to the supervisor. Slots are added whenever none is idle, and are never removed. The state
+//! machine limits the number of attempts, so the task runner needs no limit of its own. If a
+//! supervisor dies, its slot starts a new supervisor for the next attempt.
 
 mod gpus;
 mod left_results;
@@ -46,8 +45,7 @@ pub use translate::{BaseEnv, EnvSource};
 /// attempts before the slot has read the earlier requests.
 const SLOT_REQUESTS_MAX: usize = 64;
 
-/// Capacity of `TaskRunner::spec_cache`. It exceeds the usual number of active templates (the
-/// settings that the tasks of one submission share).
+/// Capacity of `TaskRunner::spec_cache`. It exceeds the usual number of active templates.
 const SPEC_CACHE_MAX: usize = 16;
 
 /// Executes the attempts of one worker.
@@ -86,8 +84,7 @@ struct SlotHandle {
     cpus: Vec<u32>,
 }
 
-/// A `SharedSpec` (the settings that a supervisor can reuse across runs), with the template and the
-/// assigned resources from which it was built.
+/// A `SharedSpec`, with the template and the assigned resources from which it was built.
 #[derive(Debug)]
 struct CachedSpec {
     template: Arc<Template>,
@@ -166,8 +163,7 @@ impl TaskRunner {
     }
 
     /// Takes an idle slot, preferring a slot whose last attempt used the GPUs and CPUs that `start`
-    /// needs. Such a slot can reuse its function server, the long-lived process that runs function
-    /// calls.
+    /// needs. Such a slot can reuse its function server.
     fn take_idle_slot(&mut self, start: &StartRun) -> Option<usize> {
         let last = self.idle_slots.len().checked_sub(1)?;
         let matching = self.idle_slots.iter().rposition(|slot| {

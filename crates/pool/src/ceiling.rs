@@ -1,4 +1,4 @@
-//! Infers how many jobs the batch system allows a pool (a set of batch jobs that run workers).
+//! Infers how many jobs the batch system allows a pool.
 //!
 //! Sites often limit the number of jobs per user. If a pool has 20 working jobs and a 21st job of
 //! the same size is rejected, the pool assumes a limit of 20, called its ceiling. It keeps

@@ -1,5 +1,4 @@
-//! The user's configuration of a pool: a set of batch jobs, SSH hosts or cloud instances on which
-//! workers are started.
+//! The user's configuration of a pool.
 
 use std::collections::BTreeMap;
 

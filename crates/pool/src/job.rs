@@ -2,8 +2,7 @@
 //!
 //! Also tracks how the job's time was spent, and its *cost*: the core and GPU time that the user
 //! pays for. The pool estimates the cost from its own clock. It also polls the batch system for a
-//! *listing* of its jobs, such as the output of `squeue`. If the listed run time implies a higher
-//! cost, the pool adds the difference.
+//! listing of its jobs. If the listed run time implies a higher cost, the pool adds the difference.
 
 use muster_proto::Resources;
 use muster_proto::Span;

@@ -15,6 +15,15 @@
 //!   connected. If the job reappears, the pool tracks it again.
 //! - A job is cancelled only after a listing has confirmed that its id was not reused.
 //!
+//! # Terms
+//!
+//! - A job's *number* is assigned by the pool, and is part of the job's name. Its *id* is assigned
+//!   by the batch system.
+//! - The *ceiling* is the number of jobs that the batch system is assumed to accept at most.
+//! - A *trial* is a dry run that checks whether the batch system would accept a job.
+//! - A *retired* job gets no new tasks, and is cancelled once it is idle.
+//! - In PBS, a *chunk* is a per-node request: `select=2:ncpus=4` asks for two chunks of 4 cores.
+//!
 //! # Where to change what
 //!
 //! - How many jobs are submitted, and when: `plan.rs`.

@@ -1,9 +1,7 @@
-//! Updates a pool from a *listing*: the batch system's list of jobs, such as the output of
-//! `squeue`.
+//! Updates a pool from a listing.
 //!
-//! A job has a *number*, which the pool assigns and puts in the job's name, and an *id*, which the
-//! batch system assigns. Listings can be incomplete, so a missing job counts as ended only after
-//! several listings have omitted it.
+//! Listings can be incomplete, so a missing job counts as ended only after several listings have
+//! omitted it.
 
 use std::collections::BTreeSet;
 
@@ -99,7 +97,6 @@ impl Pool {
                 self.end(now, definition, number, reason);
             }
         }
-        // The ceiling is the number of jobs that the batch system is assumed to accept at most.
         self.clear_exceeded_ceiling();
         self.is_empty = present.is_empty() && !has_leftovers;
         self.expire_missing_jobs(now, definition, &present, &listing.silent_hosts);

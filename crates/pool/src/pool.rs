@@ -4,8 +4,7 @@
 //! listing. If jobs are refused or fail to start, the pool backs off: it puts submissions on hold,
 //! for longer each time.
 //!
-//! The pool numbers its jobs itself, and puts the number into each job's name. This number is
-//! unrelated to the id that the batch system assigns.
+//! A job's number is unrelated to the id that the batch system assigns.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

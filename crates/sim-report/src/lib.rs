@@ -5,6 +5,9 @@
 //!
 //! - [`simulation`] reports simulated runs, sweeps over a parameter, and comparisons.
 //! - [`recorded_run`] and [`validation`] report real runs beside simulated runs.
+//!
+//! A *sweep* is a series of simulations with different settings. The root of `muster-sim` defines
+//! the other terms.
 
 pub mod recorded_run;
 pub mod simulation;

@@ -1,8 +1,5 @@
 //! Actors, which are simulated hosts with one process each. Defines the interface of an actor's
 //! state machine, and the events that observers see.
-//!
-//! In this file, a "run" is one attempt of a task on a worker. The "world" is the simulator that
-//! hosts the actors.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -7,7 +7,7 @@
 //! plus the time that the work takes.
 //!
 //! The same seed always produces the same events. A failing seed is rerun to record a transcript of
-//! the affected tasks. In counters, a "run" is one attempt of a task on a worker.
+//! the affected tasks.
 
 mod control;
 mod fault_injector;

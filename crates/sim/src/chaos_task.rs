@@ -2,7 +2,7 @@
 //! arguments.
 //!
 //! `contents` computes the files that a task writes, and `runner` computes the result of one
-//! attempt (called a run below).
+//! attempt.
 
 mod contents;
 mod runner;
@@ -66,7 +66,7 @@ pub enum Quirk {
     NeedsProgram,
 }
 
-/// A worker feature (a label that workers advertise) that some tasks require.
+/// A worker feature that some tasks require.
 pub(crate) const LICENCE: &str = "licence";
 /// The name of a custom resource, of which some workers provide a few units.
 pub(crate) const CARD: &str = "card";

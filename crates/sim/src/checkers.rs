@@ -1,10 +1,9 @@
-//! Observers that verify Muster's guarantees during a chaos test, which injects random faults into
-//! a simulated system (a *world*). The checkers keep independent records instead of trusting the
-//! state of the simulated processes.
+//! Observers that verify Muster's guarantees during a chaos test. The checkers keep independent
+//! records instead of trusting the state of the simulated processes.
 //!
-//! A checker sees frames (network messages) when they are sent and received, journal records when
-//! they become durable, and runs (attempts of a task on a worker) when they start and finish.
-//! Checkers verify safety properties; the `chaos` module verifies liveness.
+//! A checker sees frames when they are sent and received, journal records when they become durable,
+//! and runs when they start and finish. Checkers verify safety properties; the `chaos` module
+//! verifies liveness.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -81,7 +80,7 @@ pub struct Violation {
     pub tasks: Vec<TaskKey>,
 }
 
-/// The actors (simulated processes) of a test, grouped by role, with their static properties.
+/// The actors of a test, grouped by role, with their static properties.
 #[derive(Clone, Debug, Default)]
 pub struct ActorsByRole {
     /// Each master's actor and `MasterId`.

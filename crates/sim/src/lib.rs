@@ -9,6 +9,26 @@
 //!
 //! This crate uses no real time, sockets, files or threads.
 //!
+//! # Terms
+//!
+//! This crate also uses the terms of `muster-proto`.
+//!
+//! - A *world* is one simulation. An *actor* is a simulated host and the process on it. An actor's
+//!   *incarnation* counts the starts of its process.
+//! - A *run* on a worker is one execution of an attempt, and a *task model* decides how long it
+//!   takes and how it ends. A *hop* is one stage of an attempt, such as "lease to start".
+//! - A *fetch* is one process's download of a file. A *channel* is a bandwidth limit that
+//!   concurrent transfers share, such as a disk or one direction of a network link.
+//! - A *chaos test* injects random faults into a world. Its *profile* is a named configuration. A
+//!   test may *focus* on a pair of features, and a *steered* draw is repeated until it suits those
+//!   features.
+//! - A *mutant* is a deliberately injected bug that the tests must detect.
+//! - The *book* (`TaskBook`) is the checkers' own record of all tasks and outcomes.
+//! - A *scenario* describes a workload, and a *variant* is a named set of overrides. A *job list*
+//!   is a table with one row, a *job*, for each task.
+//! - A *pilot* is a batch job that runs one worker.
+//! - A foreman's journal is its *spool*, and a standby's copy of the primary's state is a *mirror*.
+//!
 //! # Where to change what
 //!
 //! - The model of hosts, disks and links: `world.rs`. See `docs/decisions/0005-simulated-world.md`.

@@ -1,5 +1,5 @@
-//! Simulated connections between actors (simulated processes): packets in flight, idle timeouts and
-//! one-way partitions (cuts).
+//! Simulated connections between actors: packets in flight, idle timeouts and one-way partitions
+//! (cuts).
 //!
 //! A connection behaves like QUIC over an unreliable network. Frames of one direction arrive in
 //! order. A lost packet shows as delay. A cut holds frames back until it heals or the connection

@@ -93,7 +93,7 @@ pub struct OperatorSettings {
     /// the backup were copied to a new directory.
     pub location: u64,
     /// If set, the master takes over from an earlier master when it first starts at `location`. The
-    /// value is the highest known epoch (a counter that increases with each start of a master).
+    /// value is the highest known epoch.
     pub take_over: Option<Epoch>,
 }
 

@@ -7,8 +7,8 @@
 //! and every name must refer to something. `scenarios/README.md` documents each key; [`SHIPPED`]
 //! contains the built-in scenarios.
 //!
-//! Work is either generated or read from a *job list*, a table with one row ("job") per task. These
-//! rows are unrelated to the batch jobs in which a pool runs its workers.
+//! Work is either generated or read from a job list. A job list's rows are unrelated to the batch
+//! jobs in which a pool runs its workers.
 //!
 //! Scenarios are simulated by the `run` module. This module does no file IO: the caller supplies
 //! file contents.
@@ -130,7 +130,7 @@ impl Scenario {
         lists.flat_map(|list| list.description.iter().cloned()).collect()
     }
 
-    /// Returns a scenario's variants, in order. A variant is a named set of overrides.
+    /// Returns a scenario's variants, in order.
     ///
     /// # Errors
     /// Fails if the text is not TOML, or `variants` are not tables of overrides. Overrides are
@@ -170,7 +170,7 @@ pub struct WorkSpec {
     pub tasks: u64,
     /// When the tasks are submitted, from the start of the simulation.
     pub at: Duration,
-    /// A name for similar tasks. A *straggler* runs much longer than the others in its category.
+    /// A name for similar tasks.
     pub category: String,
     /// Whole cores per task.
     pub cores: u32,
@@ -273,8 +273,7 @@ impl WorkSpec {
 pub struct SiteSpec {
     /// Whether all of these sites share one external link, as on one campus.
     pub shares_link: bool,
-    /// The size of each site's reserve, in hours of work. The reserve consists of waiting tasks
-    /// that the site may start while its master is unreachable.
+    /// The size of each site's reserve, in hours of work.
     pub reserve_hours: f64,
     /// The sites' name. If `count` is above 1, each gets a numeric suffix, starting at 1.
     pub name: String,

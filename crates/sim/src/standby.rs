@@ -1,6 +1,5 @@
-//! Chaos tests for master failover. The active master (the primary) replicates its journal and
-//! files to a standby, whose copy is called a mirror. The catalog service records which master is
-//! the primary, and whether its standby is in sync.
+//! Chaos tests for master failover. The primary replicates its journal and files to a standby. The
+//! catalog service records which master is the primary, and whether its standby is in sync.
 //!
 //! The tests check guarantee M15: while a standby is in sync, every acknowledged record survives
 //! the loss of one master's disk.

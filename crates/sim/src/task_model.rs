@@ -3,8 +3,8 @@
 //! Simulated workers start no real programs. Instead, a task's command line says which `TaskModel`
 //! computes its result: `program 2` selects model 2.
 //!
-//! A model may have a job list, in which each entry (a "job") gives one task its own run time and
-//! files. `program 2 15` then selects entry 15 of that list.
+//! A model may have a job list, in which each job gives one task its own run time and files.
+//! `program 2 15` then selects entry 15 of that list.
 
 use std::sync::Arc;
 
@@ -80,8 +80,7 @@ impl TaskModel {
         (args.next()? == ARGV_TAG).then(|| args.next()?.parse().ok()).flatten()
     }
 
-    /// Returns the index of the task model that a template refers to, if any. A template holds the
-    /// command and the settings that a group of tasks shares.
+    /// Returns the index of the task model that a template refers to, if any.
     pub fn index_of(template: &Template) -> Option<usize> {
         match &template.command {
             Command::Exec(args) => TaskModel::index_from_argv(args),

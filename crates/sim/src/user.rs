@@ -43,9 +43,8 @@ pub struct Script {
 /// One action in a simulated user's script.
 #[derive(Clone, Debug)]
 pub enum UserAction {
-    /// Submits these tasks. The template holds the settings that they share. Task IDs are not known
-    /// when the script is written, so a dependency on task 3 means the third task that this user
-    /// submitted.
+    /// Submits these tasks. Task IDs are not known when the script is written, so a dependency on
+    /// task 3 means the third task that this user submitted.
     Submit(Arc<Template>, Vec<TaskBody>),
     /// Like `Submit`, but the tasks are generated only when the action is performed.
     SubmitGenerated(Arc<Template>, GeneratedTasks),
@@ -60,7 +59,7 @@ pub enum UserAction {
     RunAgain(Vec<TaskId>),
     /// Requests a file from a site's data directories, retrying until the site has it ready.
     FindData(FindData),
-    /// Adds or removes drain windows, the periods in which workers must not run tasks.
+    /// Adds or removes drain windows.
     Drain(Drains),
     /// Changes, holds or releases tasks.
     Update(Box<muster_proto::wire::UpdateTasks>),

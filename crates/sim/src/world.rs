@@ -1,15 +1,15 @@
 //! The simulated world: hosts, processes, disks, network, and the event loop.
 //!
-//! This is a discrete-event simulation with a virtual clock in microseconds. An *actor* is one
-//! simulated host. It has a disk (a journal and stored files) and at most one process, which runs
-//! one state machine. The disk outlives the process, except on workers.
+//! This is a discrete-event simulation with a virtual clock in microseconds. An actor has a disk (a
+//! journal and stored files) and at most one process, which runs one state machine. The disk
+//! outlives the process, except on workers.
 //!
-//! A host's incarnation counts the starts of its process. Events carry the incarnation, so that an
-//! event for a killed process does not reach its replacement.
+//! Events carry the incarnation, so that an event for a killed process does not reach its
+//! replacement.
 //!
 //! The world replaces the daemons' IO drivers. It opens connections, delivers frames in order,
 //! holds back "gated" effects until their journal record is durable, transfers files, and executes
-//! runs (attempts on workers). An [`Observer`] sees every event.
+//! runs. An [`Observer`] sees every event.
 //!
 //! The caller chooses a world's actors and faults; see `chaos` and `run`.
 

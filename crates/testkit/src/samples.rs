@@ -56,7 +56,7 @@ pub fn file(n: u8) -> FileRef {
     FileRef { digest, bytes: 10 }
 }
 
-/// Returns a template (the settings that several tasks share) with one core and no files.
+/// Returns a template with one core and no files.
 ///
 /// # Panics
 /// Does not panic in practice, because the sample command is valid.
@@ -133,9 +133,8 @@ pub fn ran_with_measurements() -> Arc<RunResult> {
     ran
 }
 
-/// Returns an inventory, the frame in which a worker or foreman lists its attempts after a
-/// reconnect. Each attempt in `held` uses one core and belongs to [`MASTER`]. `settled` means that
-/// the list is complete, so that the parent may treat unlisted attempts as lost.
+/// Returns an inventory. Each attempt in `held` uses one core and belongs to [`MASTER`]. `settled`
+/// means that the list is complete, so that the parent may treat unlisted attempts as lost.
 pub fn inventory(held: &[TaskAttempt], settled: bool) -> Inventory {
     let held = held.iter().map(|held| HeldAttempt {
         basis: muster_proto::task::Basis::default(),

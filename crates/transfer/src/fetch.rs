@@ -1,8 +1,7 @@
-//! Fetches files from a peer into this process's content store, over the peer's bulk (file
-//! transfer) connection.
+//! Fetches files from a peer into this process's content store, over the peer's bulk connection.
 //!
-//! Small files are requested together and written in groups called packs. A peer may also push
-//! small files before they are requested; see `push`. Large files are handled by `parts`.
+//! Small files are requested together and written in packs. A peer may also push small files before
+//! they are requested; see `push`. Large files are handled by `parts`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -16,6 +16,13 @@
 //! it is longer than announced or makes no progress for 30 seconds. A file with a wrong digest
 //! never becomes visible.
 //!
+//! # Terms
+//!
+//! - A *pack* is a batch of small files that are sent, read or written together.
+//! - A large file is divided into 16 KiB blocks called *groups*. A *part* is a range of groups, and
+//!   a *segment* is the set of groups that one stream fetches. *Proofs* are the hashes that verify
+//!   groups.
+//!
 //! # Where to change what
 //!
 //! - Downloads: `fetch.rs`, and for large files `parts.rs` and `parts/segments.rs`.
@@ -69,8 +76,7 @@ pub struct ConnectionPool {
 struct PoolState {
     /// Each peer's connection, with the connection's sequence number.
     links: BTreeMap<Peer, (u64, Link)>,
-    /// For each connected master or foreman, the record of pushes: small files that one side sends
-    /// before the other requests them.
+    /// For each connected master or foreman, the record of pushes.
     pushes: BTreeMap<Peer, Arc<Pushes>>,
     /// The sequence number of the newest connection. These numbers distinguish successive
     /// connections to the same peer.
@@ -192,7 +198,7 @@ impl ConnectionPool {
 }
 
 /// The maximum size of a small file. Small files are held in memory, and are sent and written in
-/// batches called packs.
+/// packs.
 pub const SMALL_BYTES: u64 = 1 << 20;
 /// The maximum size of a pack.
 pub const PACK_BYTES: u64 = 4 << 20;

@@ -1,5 +1,5 @@
-//! Opens additional QUIC connections next to a peer's primary bulk (file transfer) connection when
-//! the network is fast.
+//! Opens additional QUIC connections next to a peer's primary bulk connection when the network is
+//! fast.
 //!
 //! A QUIC connection can use only one core, and the primary connection also shares its thread with
 //! the event loop. The dialling side therefore measures the rate during transfers, and opens more
@@ -108,8 +108,8 @@ fn connections_for(bytes_per_s: u64) -> usize {
 async fn serve_parallel(primary: &Link, link: Link, store: StoreHandle) {
     let added = ParallelLinkGuard { primary, link: primary.add_parallel(link) };
     let mut server = Tasks::new();
-    // Only the primary connection may push files (send them unrequested). The state for pushing is
-    // kept in the `ConnectionPool`, so passing an empty pool turns pushing off.
+    // Only the primary connection may push files. The state for pushing is kept in the
+    // `ConnectionPool`, so passing an empty pool turns pushing off.
     server.spawn_on(
         &added.link.runtime(),
         "parallel server",

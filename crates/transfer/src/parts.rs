@@ -1,9 +1,8 @@
 //! Transfers large files in parts, over several streams.
 //!
-//! A file is divided into 16 KiB blocks called groups, and a part is a range of groups. Each part
-//! is verified on arrival against the file's hash tree, and added to a partial file in the store.
-//! An interrupted transfer therefore resumes with the missing parts, and parts can be served to
-//! other peers before the rest has arrived.
+//! Each part is verified on arrival against the file's hash tree, and added to a partial file in
+//! the store. An interrupted transfer therefore resumes with the missing parts, and parts can be
+//! served to other peers before the rest has arrived.
 
 mod segments;
 

@@ -1,5 +1,5 @@
-//! Transfers files between the workers of a site, so that the load on their parent (the foreman or
-//! master) does not grow with the number of workers.
+//! Transfers files between the workers of a site, so that the load on their parent does not grow
+//! with the number of workers.
 //!
 //! Before a worker requests a large file from its parent, it asks which workers of its site have
 //! the file or are receiving it (see [`muster_sched::BroadcastTrees`]). The parent sends any parts

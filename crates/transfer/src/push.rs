@@ -2,9 +2,9 @@
 //! requested.
 //!
 //! A process that receives tasks or results will request their files a moment later. The sender
-//! saves a round trip by sending them at once, on one stream of the file transfer (*bulk*)
-//! connection. The receiver keeps pushed files in memory, and writes a file to disk only when its
-//! state machine requests the file.
+//! saves a round trip by sending them at once, on one stream of the bulk connection. The receiver
+//! keeps pushed files in memory, and writes a file to disk only when its state machine requests the
+//! file.
 //!
 //! Pushes are numbered in sequence. If the receiver requests a file that was sent as push 7, the
 //! sender answers "see push 7" instead of sending the file twice. The receiver waits for push 7. If

@@ -1,11 +1,9 @@
-//! The server side of a bulk (file transfer) connection: sends files from this process's content
-//! store to peers, and receives uploads from users.
+//! The server side of a bulk connection: sends files from this process's content store to peers,
+//! and receives uploads from users.
 //!
 //! Each request has its own QUIC stream, although the peer can ask for the file data to be sent
 //! over TCP. A successful upload is acknowledged with the single byte 1. Files are read from and
-//! written to the store in batches, called *packs*.
-//!
-//! Small files may also be *pushed*, which means sent before they are requested.
+//! written to the store in packs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

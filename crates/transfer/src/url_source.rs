@@ -1,9 +1,9 @@
 //! Downloads large files from URLs, to keep the traffic off a site's link to the master.
 //!
 //! The user provides a file's URL when submitting. A foreman asks its master for the URL and for
-//! the proofs (the hashes that verify each 16 KiB group of the file), and then downloads the file
-//! with `curl`. Each group is verified on arrival and can be served before the rest has arrived. If
-//! the download is corrupt or slow, the remaining groups come from the master.
+//! the proofs, and then downloads the file with `curl`. Each group is verified on arrival and can
+//! be served before the rest has arrived. If the download is corrupt or slow, the remaining groups
+//! come from the master.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};

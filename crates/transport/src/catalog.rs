@@ -1,4 +1,4 @@
-//! The client of the catalog, the replicated directory through which sites and users find masters.
+//! The client of the catalog.
 //!
 //! [`CatalogClient`] sends requests to any replica and follows the leader. The replicas themselves
 //! run in `muster-node`.

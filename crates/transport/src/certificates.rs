@@ -1,6 +1,6 @@
-//! Requests certificates from the certificate authority of a federation (a set of Muster processes
-//! that trust each other). A request is authenticated by an invitation token, by the local host's
-//! credentials, or by the certificate that is being renewed.
+//! Requests certificates from the certificate authority of a federation. A request is authenticated
+//! by an invitation token, by the local host's credentials, or by the certificate that is being
+//! renewed.
 //!
 //! Workers must be able to start while the authority is unreachable. Each foreman therefore keeps
 //! one set of credentials in reserve, which all workers of its site can share. The foreman may

@@ -1,9 +1,9 @@
 //! Connections between processes: QUIC with mutual TLS 1.3, which cannot be turned off.
 //!
 //! A child (such as a worker) dials with [`dial()`], and its parent (such as a foreman) listens
-//! with [`listen()`]. Each accepts only members of its own federation, that is, peers with the same
-//! certificate authority. After the handshake each side checks the other's role. A peer with the
-//! wrong role is logged and disconnected with a [`CloseCode`].
+//! with [`listen()`]. Each accepts only members of its own federation. After the handshake each
+//! side checks the other's role. A peer with the wrong role is logged and disconnected with a
+//! [`CloseCode`].
 //!
 //! An established connection is a `Link`, and its ALPN name tells its purpose (`LinkKind`). A
 //! parent and child use a *control* connection for protocol messages (frames), and a separate

@@ -1,8 +1,5 @@
-//! Tests of the catalog, a replicated key-value store. Most tests kill, pause, disconnect or wipe
-//! replicas under client load, and check that each key's history is linearizable. The others cover
-//! the `muster catalog` commands.
-//!
-//! Labels such as C1 refer to `docs/reference/guarantees.md`.
+//! Tests of the catalog. Most tests kill, pause, disconnect or wipe replicas under client load, and
+//! check that each key's history is linearizable. The others cover the `muster catalog` commands.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,6 +1,6 @@
 //! Tests that no process outlives the command or worker that started it (guarantee W2). Each test
 //! ends the parent and searches `/proc` for survivors. It recognises its own processes by the
-//! fixture's mark, a unique string in their command line or environment.
+//! fixture's mark.
 //!
 //! Most tasks here try to leave a survivor by starting a detached process (a daemon).
 

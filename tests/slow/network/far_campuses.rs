@@ -1,7 +1,5 @@
 //! Tests federations across emulated wide-area networks, which the scripts in `tests/network` build
 //! from network namespaces. The tests need root.
-//!
-//! The prefix `c11_` refers to guarantee C11 in `docs/reference/guarantees.md`.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};

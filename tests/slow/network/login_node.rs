@@ -1,6 +1,5 @@
 //! Runs the scenarios in `tests/network/login_node.py`, which imitate a cluster's login node with
-//! stalled file systems and per-user limits. The prefixes `d5_` and `w8_` refer to
-//! `docs/reference/guarantees.md`.
+//! stalled file systems and per-user limits.
 
 use super::run_network_scenario;
 

@@ -113,9 +113,8 @@ impl Collector<'_> {
         Ok(())
     }
 
-    /// Adds one unchanged input, either as a separate file in the result or to the pack (a tar
-    /// archive). `input` refers to its stored content, and is `None` if the input was unpacked from
-    /// an archive.
+    /// Adds one unchanged input, either as a separate file in the result or to the pack. `input`
+    /// refers to its stored content, and is `None` if the input was unpacked from an archive.
     ///
     /// The first `SEPARATE_FILES_MAX` outputs are separate. After that, only large files and files
     /// that stay at the site are separate, and only until the result's file list is half full.

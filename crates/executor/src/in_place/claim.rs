@@ -1,10 +1,9 @@
 //! Prevents two attempts of an in-place task from mixing their outputs (guarantee W8). An in-place
 //! task runs in the user's own directory, so all its attempts write to the same files.
 //!
-//! Attempts coordinate through the *marker*, a private directory on the user's file system. The
-//! supervisor process that runs an attempt keeps a locked heartbeat file there, and rewrites it
-//! every 10 seconds. To claim a task, the supervisor hard-links its heartbeat file under the task's
-//! name. This link is the *claim*.
+//! Attempts coordinate through the marker. The supervisor process that runs an attempt keeps a
+//! locked heartbeat file there, and rewrites it every 10 seconds. To claim a task, the supervisor
+//! hard-links its heartbeat file under the task's name. This link is the *claim*.
 //!
 //! Suppose that attempt B finds a claim of the earlier attempt A. B normally waits until the claim
 //! is gone, but replaces it in two cases. If the claim is from the same host and no longer locked,

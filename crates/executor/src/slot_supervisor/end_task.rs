@@ -1,7 +1,6 @@
 //! Waits for a task to exit, enforces its limits, and kills its remaining processes (survivors).
 //!
-//! Some tasks are calls to a function server, a long-lived process that handles many calls. Such a
-//! task ends when the server answers.
+//! Some tasks are calls to a function server. Such a task ends when the server answers.
 
 use std::io;
 use std::os::fd::AsFd;

@@ -1,5 +1,5 @@
-//! Decides whether a run (one execution of a task) ran out of disk space, regardless of what its
-//! program reports, so that the task can be retried elsewhere (guarantee W4).
+//! Decides whether a run ran out of disk space, regardless of what its program reports, so that the
+//! task can be retried elsewhere (guarantee W4).
 //!
 //! Testing the disk after the run is not enough, because a task in another slot of the worker may
 //! have freed space by then. Each slot that finds the disk full therefore records the time in the
@@ -64,9 +64,8 @@ impl SlotSupervisor<'_> {
     }
 }
 
-/// Fails an in-place run (a run in the user's own directory) that ran out of space, either in that
-/// directory or for its output streams. The run is not retried, because it has already changed the
-/// user's files.
+/// Fails an in-place run that ran out of space, either in the user's directory or for its output
+/// streams. The run is not retried, because it has already changed the user's files.
 pub(super) fn fail_in_place_run_if_full(finished: &mut FinishedRun, is_directory_full: bool) {
     let has_ended = matches!(finished.reason, ExitReason::Exited(_) | ExitReason::Signalled(_));
     if finished.reason == ExitReason::NoSpace || has_ended && is_directory_full {

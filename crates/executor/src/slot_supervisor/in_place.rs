@@ -1,6 +1,6 @@
 //! Runs an in-place attempt, which uses the user's own directory instead of a sandbox. The attempt
-//! first takes a claim, a lock that keeps other attempts of the same task from writing there at the
-//! same time. If two attempts overlap despite the claim, this is detected when the claim ends.
+//! first takes a claim. If two attempts overlap despite the claim, this is detected when the claim
+//! ends.
 
 use std::io;
 use std::os::fd::AsFd;

@@ -1,6 +1,5 @@
-//! Finishes a run (one attempt at a task) that uses checkpoints: determines whether it was
-//! interrupted, and whether it saved its state. Saved state goes into a snapshot, a copy of the
-//! task's files and output streams from which the next attempt continues.
+//! Finishes a run that uses checkpoints: determines whether it was interrupted, and whether it
+//! saved its state. Saved state goes into a snapshot.
 
 use std::io;
 use std::os::fd::BorrowedFd;

@@ -1,8 +1,8 @@
 //! Prepares the packed environment or container image that a task requests with `--software`.
 //!
 //! Preparation may have to wait for another slot that is unpacking the same environment, or for the
-//! environment's setup script, `conda-unpack`. The slot supervisor, the process that runs one
-//! slot's tasks, keeps handling messages meanwhile, so the task can still be cancelled.
+//! environment's setup script, `conda-unpack`. The slot supervisor keeps handling messages
+//! meanwhile, so the task can still be cancelled.
 
 use std::io;
 use std::os::fd::AsFd;

@@ -1,7 +1,6 @@
 //! Tests that none of a task's processes survives when the task ends, or when its slot supervisor,
 //! the fork server or the worker dies, in any order (guarantee W2).
 //!
-//! The worker starts the fork server, which forks one supervisor per slot, which starts the task.
 //! The tests find a task's processes by a unique string in their environment, the marker. Most
 //! tasks start daemons: background processes that detach from the task.
 

@@ -1,6 +1,6 @@
 //! Tests for files that change while they are being collected or removed. A task's processes are
-//! dead by then, so the tests make the changes from another thread. A directory outside the
-//! sandbox, the protected tree, must stay untouched.
+//! dead by then, so the tests make the changes from another thread. The protected tree must stay
+//! untouched.
 
 use std::os::fd::AsFd;
 use std::os::unix::fs::symlink;

@@ -1,5 +1,4 @@
-//! Tests for how a slot supervisor starts, measures, limits, queues and cancels programs. A
-//! supervisor is the process that runs the tasks of one worker slot, one after another.
+//! Tests for how a slot supervisor starts, measures, limits, queues and cancels programs.
 //! `world.supervisor(n)` starts the supervisor of slot `n`.
 
 use std::sync::Arc;

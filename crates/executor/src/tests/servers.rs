@@ -1,5 +1,4 @@
-//! Tests for function servers, the long-lived processes that handle one call after another in a
-//! slot.
+//! Tests for function servers.
 //!
 //! Some tests set the environment variable `MARK` to a unique value, so that
 //! `find_marked_processes` can list the server and its descendants.
@@ -231,7 +230,6 @@ fn an_idle_server_and_its_child_end_with_the_fork_server() {
     assert_eq!(supervisor.run(&run).reason, ExitReason::Exited(0));
     assert_eq!(find_marked_processes(&marker).len(), 2);
 
-    // The fork server is the process that starts the slots' supervisors.
     send_signal(world.fork_server_pid(), Signal::KILL);
 
     assert_eq!(supervisor.receive(), None);

@@ -1,6 +1,5 @@
 //! A harness that runs malicious tasks. It checks that they cannot trick the executor into changing
-//! a directory outside the sandbox (the protected tree), or affect the next task.
-//! `crates/testkit/hostile-cases.md` lists the cases.
+//! the protected tree, or affect the next task. `crates/testkit/hostile-cases.md` lists the cases.
 
 use muster_testkit::{ProtectedTree, assert_listed, require_unprivileged, skip};
 use rustix::mount::UnmountFlags;
@@ -87,8 +86,7 @@ impl Case {
     }
 }
 
-/// A test `World` with a protected tree and a supervisor, the process that runs the tasks of one
-/// slot.
+/// A test `World` with a protected tree and a supervisor.
 struct Fixture {
     world: World,
     protected: ProtectedTree,

@@ -1,4 +1,7 @@
 //! The executor's tests that run many tasks: the hostile cases, and random uses of a cached tree.
+//!
+//! In a task's script, `$PROTECTED` is the protected tree: a directory outside the sandbox that
+//! must not change.
 
 #![cfg(test)]
 

@@ -1,8 +1,8 @@
 //! Raises the catalog's command version once all replicas support the new commands.
 //!
-//! The command version determines which commands the catalog accepts. Version 2 adds claims, which
-//! bind a project name to a master's id. Raising the version locks out replicas that run older
-//! releases, so it is delayed until a project is registered.
+//! The command version determines which commands the catalog accepts. Version 2 adds claims.
+//! Raising the version locks out replicas that run older releases, so it is delayed until a project
+//! is registered.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

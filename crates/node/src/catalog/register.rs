@@ -1,8 +1,8 @@
 //! Keeps a daemon's name registered in the catalog for as long as the daemon runs.
 //!
-//! A registration expires unless it is renewed. A master also sends a claim, which binds the name
-//! to the master's id, so that two projects cannot use the same name. The catalog supports claims
-//! only once all its replicas have been upgraded.
+//! A registration expires unless it is renewed. A master also sends a claim, so that two projects
+//! cannot use the same name. The catalog supports claims only once all its replicas have been
+//! upgraded.
 
 use std::time::Duration;
 
@@ -145,8 +145,7 @@ struct Registration {
     is_registered: bool,
     /// The value last stored in the catalog.
     published: Option<Value>,
-    /// The master's epoch (a number that increases at each start) at the last successful
-    /// registration; `None` until then.
+    /// The master's epoch at the last successful registration; `None` until then.
     epoch: Option<Epoch>,
     /// Consecutive claims rejected because the catalog does not support claims yet.
     rejected_claim_count: u32,

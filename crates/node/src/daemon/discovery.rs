@@ -1,5 +1,4 @@
-//! Registers daemons in the catalog, and looks up their parents: the masters or foremen that they
-//! connect to for tasks.
+//! Registers daemons in the catalog, and looks up their parents.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -54,7 +53,7 @@ impl CatalogSession {
         sender
     }
 
-    /// Keeps `address_book` up to date with the catalog's members, which are its replicas.
+    /// Keeps `address_book` up to date with the catalog's members.
     pub(super) fn follow_members(&mut self, client: &CatalogClient, address_book: AddressBook) {
         let mut members = client.follow_members();
         // Process the current value too, because the client may have fetched the members already.

@@ -156,7 +156,6 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
     let common = &options.common;
     state::create_dir(&common.state_dir)?;
     let clock = Clock::start();
-    // The spool is the foreman's durable state, which is rebuilt from its journal.
     let spool = open_state::<Spool>(&common.state_dir, JournalHistory::Compacted)?;
     let credentials = load_identity(options)?;
     credentials.redeem_tokens_of(crate::pools::pools_of(&common.state_dir));

@@ -1,8 +1,6 @@
-//! Connects a foreman to the catalog, the directory service in which it registers and finds
-//! masters.
+//! Connects a foreman to the catalog.
 //!
-//! The catalog's address is either configured at startup, or announced later by a parent (a master
-//! or foreman from which this foreman takes tasks).
+//! The catalog's address is either configured at startup, or announced later by a parent.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,7 +25,7 @@ pub(super) struct ForemanDiscovery {
     stop: oneshot::Sender<()>,
 }
 
-/// The channels between the catalog task and the foreman's driver (its event loop).
+/// The channels between the catalog task and the foreman's driver.
 pub(super) struct CatalogChannels {
     /// The configured parents, and the parents found in the catalog.
     pub parents: Parents,

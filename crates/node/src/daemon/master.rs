@@ -1,8 +1,7 @@
 //! Runs a master as its project's primary.
 //!
-//! A project may have two masters: the primary schedules the tasks, and a standby mirrors the
-//! primary's state in order to take over. `run_primary` opens the state directory, checks in the
-//! catalog that no other master has taken over, and runs the event loop.
+//! A project may have two masters: the primary and a standby. `run_primary` opens the state
+//! directory, checks in the catalog that no other master has taken over, and runs the event loop.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -248,7 +247,7 @@ pub(super) async fn run_primary(
     finish(serve(context, master, opened).await, tasks, session).await
 }
 
-/// The resources that a master's driver (its event loop) needs.
+/// The resources that a master's driver needs.
 struct OpenedMaster {
     clock: Clock,
     credentials: Arc<Credentials>,
@@ -411,9 +410,8 @@ async fn master_config(
         PrimaryStart::Plain => {}
         PrimaryStart::Promoted(process) => (config.seed, config.is_promoted) = (process, true),
         PrimaryStart::TakeOver => {
-            // Each take-over must get a higher epoch (the number that tells a newer run of the
-            // master from an older run). The new epoch is derived from the clock's seconds, so wait
-            // for the next full second.
+            // Each take-over must get a higher epoch. The new epoch is derived from the clock's
+            // seconds, so wait for the next full second.
             sleep(Duration::from_millis(1_000 - wall_ms() % 1_000)).await;
             config.take_over = Some(match catalog {
                 Some(catalog) => {

@@ -1,8 +1,7 @@
 //! A master's catalog operations at startup.
 //!
-//! The master checks that the project's name is free. It also reads the primary record, the catalog
-//! entry that names the project's current primary master, to check that no other master has
-//! replaced it. Finally, the master registers the project.
+//! The master checks that the project's name is free. It also reads the primary record to check
+//! that no other master has replaced it. Finally, the master registers the project.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

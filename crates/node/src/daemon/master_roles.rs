@@ -1,7 +1,6 @@
 //! Runs a master process as the primary or the standby, and switches between these roles.
 //!
-//! The primary serves the project. The standby mirrors its state, and takes over if it fails. The
-//! catalog, a directory of all projects, records which process is the primary.
+//! The catalog records which process is the primary.
 
 use std::net::SocketAddr;
 use std::pin::Pin;

@@ -1,8 +1,7 @@
 //! Performs the local IO that a foreman's state machine requests, outside the event loop.
 //!
 //! Most of this file reads and writes offered data: files on the site's own storage that the site
-//! makes available to tasks. The other effects append to the task log and notify the thread that
-//! manages the worker pools (the pool keeper).
+//! makes available to tasks. The other effects append to the task log and notify the pool keeper.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

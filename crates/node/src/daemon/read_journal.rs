@@ -9,8 +9,7 @@ use muster_store::journal::JOURNAL_DIR;
 
 use super::standby_driver::copy_role::{CopyRole, RoleFile};
 
-/// Reads a foreman's spool without modifying it. The spool is the durable record of the results
-/// that no master has acknowledged yet.
+/// Reads a foreman's spool without modifying it.
 ///
 /// Returns `None` on failure, for example while the foreman compacts its journal.
 pub fn read_spool(state_dir: &Path) -> Option<Spool> {

@@ -1,5 +1,5 @@
 //! Starts a worker: opens its store, starts the fork server that launches its tasks, finds its
-//! parent (a foreman or master), and runs the event loop.
+//! parent, and runs the event loop.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

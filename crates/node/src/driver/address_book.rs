@@ -53,8 +53,8 @@ impl AddressBook {
         });
     }
 
-    /// Records the addresses sent by a parent (the master or foreman that this process connects
-    /// to). A host that joined by invitation also saves the catalog's addresses on disk.
+    /// Records the addresses sent by a parent. A host that joined by invitation also saves the
+    /// catalog's addresses on disk.
     pub(super) fn learn(&self, addresses: &Addresses, credentials: &Credentials) {
         self.add_replicas(&addresses.catalog);
         KnownReplicas::learn(credentials, &addresses.catalog);

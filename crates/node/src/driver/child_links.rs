@@ -1,5 +1,5 @@
-//! Tracks the control connections of children (workers and foremen) by name, to distinguish a
-//! reconnecting child from a second process with the same name.
+//! Tracks the control connections of children by name, to distinguish a reconnecting child from a
+//! second process with the same name.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

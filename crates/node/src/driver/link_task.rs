@@ -1,4 +1,4 @@
-//! Async tasks that accept connections (links) and serve them.
+//! Async tasks that accept links and serve them.
 //!
 //! A peer has a control connection, whose frames go to the event loop, and a bulk connection for
 //! file contents.
@@ -155,8 +155,7 @@ async fn write_until_exit(
     }
 }
 
-/// Gives a link the rights of the project's owner if its user is the owner or a deputy. A deputy is
-/// an account that may act for the owner from the host of a standby master.
+/// Gives a link the rights of the project's owner if its user is the owner or a deputy.
 fn apply_owner_rights(link: Link, context: &LinkContext, owner: Option<&str>) -> Link {
     // A deputy does not get the owner's rights on replication links (`LinkKind::Copies`), because
     // those rights would let it appoint standbys and other deputies. Replication requests check for

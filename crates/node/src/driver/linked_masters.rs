@@ -30,7 +30,7 @@ pub(super) struct LinkedMasters {
 
 #[derive(Clone, Debug)]
 struct KnownMaster {
-    /// The master's id, its epoch (raised at each start), and its process's random number.
+    /// The master's id, its epoch, and its process's random number.
     identity: MasterProcess,
     /// When the foreman first connected to this process.
     first_connected_at: Time,

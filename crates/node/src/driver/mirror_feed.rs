@@ -1,6 +1,5 @@
 //! The state that a master's event loop shares with its replication tasks. These tasks mirror the
-//! master to a standby, take backups, and fence (stop) the master once another process has taken
-//! over.
+//! master to a standby, take backups, and fence the master once another process has taken over.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -85,7 +84,7 @@ impl FeedState {
 /// How a master learned that another process has taken over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SuccessorNotice {
-    /// The catalog names a successor. Contains the successor's epoch (generation number), if known.
+    /// The catalog names a successor. Contains the successor's epoch, if known.
     Catalog(Option<Epoch>),
     /// Another project has taken the name in the catalog, and sites now serve that project.
     Name,

@@ -14,7 +14,6 @@ pub(super) fn may_name_files(frame: &Frame) -> bool {
 /// results.
 pub(super) fn push_files(frame: &Frame, pushes: &Pushes) {
     if let Frame::Assign(assign) = frame {
-        // A template holds the settings and input files that several tasks share.
         let template_inputs = assign.templates.iter().flat_map(|(_, template)| template.files());
         let ready_tasks = assign.tasks.iter().filter(|task| task.body.dependencies.is_empty());
         let task_inputs = ready_tasks.flat_map(|task| task.body.files());

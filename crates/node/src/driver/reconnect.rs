@@ -1,4 +1,4 @@
-//! Maintains the links to this process's parents, the masters and foremen that it takes work from.
+//! Maintains the links to this process's parents.
 //!
 //! Each parent in the list `Parents::wanted` has an async task that redials it with exponential
 //! back-off. The task watches a `target` channel, which holds the parent's current addresses, or
@@ -168,7 +168,7 @@ struct LinkRules {
     closes_unwanted: bool,
     connected_parents: watch::Sender<BTreeSet<Peer>>,
     project_rules: watch::Receiver<ProjectRules>,
-    /// The addresses of the catalog, the service in which masters are looked up by project.
+    /// The addresses of the catalog.
     catalog: watch::Receiver<Vec<String>>,
 }
 

@@ -1,5 +1,5 @@
 //! Fills in the parts of a status reply that only the driver knows, such as link statistics and
-//! notes (the warnings that `muster status` prints).
+//! notes.
 
 use std::fs;
 

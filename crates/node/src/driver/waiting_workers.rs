@@ -66,7 +66,7 @@ pub fn start(tasks: &mut Tasks, credentials: Credentials, parent: SocketAddr, st
     });
 }
 
-/// Simulates runs (executions of a task) with timers, one run at a time.
+/// Simulates runs with timers, one run at a time.
 struct WaitingRunner {
     results: mpsc::Sender<RunnerEvent>,
     slot: Arc<Mutex<()>>,

@@ -1,4 +1,4 @@
-//! The on-disk layout of a pool, a set of batch jobs or SSH hosts that run workers.
+//! The on-disk layout of a pool.
 
 use std::fmt::Write as _;
 use std::fs::{self, File};

@@ -1,5 +1,5 @@
 //! The pool keeper, which submits and cancels batch jobs so that there are enough workers for the
-//! waiting tasks. A pool is a set of such jobs with common settings.
+//! waiting tasks.
 //!
 //! The parent is the process to which the workers connect. It is normally a foreman in the same
 //! process. In a factory (`work_queue_factory`), the keeper runs on its own, and the parent is a
@@ -276,9 +276,9 @@ fn execute_plan(
         // Record the jobs before submitting them, so that a crash cannot orphan them.
         dir.save_state(definition, pool)?;
     }
-    // A job must avoid the hosts that its tasks have ruled out, and hosts that are drained (taken
-    // out of service). Their names must be translated to the batch system's node names. Cache the
-    // last (hosts, nodes) pair, because jobs for the same kind of task avoid the same hosts.
+    // A job must avoid the hosts that its tasks have ruled out, and hosts that are drained. Their
+    // names must be translated to the batch system's node names. Cache the last (hosts, nodes)
+    // pair, because jobs for the same kind of task avoid the same hosts.
     let mut cached: Option<(BTreeSet<String>, Vec<String>)> = None;
     for number in &plan.submit {
         let excluded_by_tasks = pool.jobs.get(number).into_iter().flat_map(|job| &job.excluded);
@@ -346,7 +346,7 @@ fn remove_ended_jobs(dir: &PoolDir, definition: &Definition, pool: &Pool, listed
 }
 
 /// Submits a job. The pool's first job, and any job with a non-default request, is first tested
-/// with a dry run (a trial), so that a rejection is noticed at once.
+/// with a trial, so that a rejection is noticed at once.
 fn submit(submitter: &Submitter<'_>, definition: &Definition, pool: &mut Pool, number: u64) {
     let name = &submitter.definition.name;
     let Some(job) = pool.jobs.get(&number).cloned() else {

@@ -1,5 +1,5 @@
-//! Connects the pool keeper, the thread that submits batch jobs for workers, to the foreman in the
-//! same process. It uses channels, so it needs no socket or certificate.
+//! Connects the pool keeper to the foreman in the same process. It uses channels, so it needs no
+//! socket or certificate.
 
 use std::io;
 use std::sync::Arc;

@@ -11,8 +11,7 @@ use tokio::sync::watch;
 use super::{RulesFile, StopOrder, Weight, drains};
 use crate::daemon::ForemanRules;
 
-/// Watches the rules file and the drain orders (time windows in which hosts get no tasks), and
-/// keeps their last valid contents.
+/// Watches the rules file and the drain orders, and keeps their last valid contents.
 #[derive(Clone, Debug)]
 pub struct RulesWatch {
     state_dir: PathBuf,

@@ -1,9 +1,8 @@
 //! Site storage backed by a directory. Reads follow symbolic links that stay inside the directory;
 //! writes follow no symbolic links.
 //!
-//! Each written file gets a mark, an extended attribute that records who wrote the file. The mark
-//! includes the file's stamp (its inode, size and modification time), so that a later change to the
-//! file invalidates the mark.
+//! Each written file gets a mark. The mark includes the file's stamp (its inode, size and
+//! modification time), so that a later change to the file invalidates the mark.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

@@ -1,8 +1,7 @@
 //! Records who wrote each file in a site's storage, if the storage cannot record that itself.
 //!
-//! The record of a file's writer is called a *mark*, and is normally kept in the file's extended
-//! attributes or object metadata. Where neither is supported, the ledger keeps each mark as a small
-//! file in the foreman's state directory.
+//! A mark is normally kept in the file's extended attributes or object metadata. Where neither is
+//! supported, the ledger keeps each mark as a small file in the foreman's state directory.
 
 use std::fs;
 use std::io::{self, Write as _};

@@ -1,5 +1,5 @@
 //! Site storage backed by an object store, accessed through `rclone`. Each written object gets a
-//! mark, a metadata entry that records who wrote it.
+//! mark.
 //!
 //! rclone retries failed requests and verifies uploads by hash. In a bucket, an object only becomes
 //! visible when it is complete; on SFTP and FTP, rclone uploads to a temporary name and renames the

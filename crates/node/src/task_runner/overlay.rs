@@ -4,8 +4,8 @@
 //! inputs. An overlay avoids these copies. Without root, however, mounting one requires a user
 //! namespace, which breaks setuid programs. Overlays are therefore optional.
 //!
-//! The namespace is created by a slot's *supervisor*, the process that runs the slot's attempts.
-//! Changing the namespace means replacing that process.
+//! The namespace is created by a slot's supervisor. Changing the namespace means replacing that
+//! process.
 
 use muster_executor::{Confinement, RunSpec, UserNamespace};
 
@@ -48,7 +48,7 @@ impl OverlayRule {
 }
 
 /// A supervisor asks for a `UserNamespace` setting, but the host may not allow it. This remembers,
-/// for each setting, the confinement (the namespaces) that a slot's supervisor actually got.
+/// for each setting, the confinement that a slot's supervisor actually got.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct KnownConfinements {
     as_configured: Option<Confinement>,

@@ -1,5 +1,5 @@
-//! Serves one of a worker's slots. Each slot has a supervisor, a process that executes runs (task
-//! attempts) one at a time. This module starts the supervisor, and relays requests and results.
+//! Serves one of a worker's slots. This module starts the supervisor, and relays requests and
+//! results.
 //!
 //! Several functions return `io::Result<Result<(), RunnerGone>>`. The outer error means that the
 //! supervisor has failed and must be replaced. The inner error means that the worker has stopped.
@@ -49,7 +49,7 @@ pub(super) struct SlotTask {
 /// The connection to the supervisor of a slot.
 struct SupervisorConnection {
     stream: UnixStream,
-    /// Identifies the fork server, the process that forked this supervisor.
+    /// Identifies the fork server that forked this supervisor.
     fork_server_id: u32,
     confinement: Confinement,
     /// Whether the supervisor has a user namespace only to mount inputs as an overlay file system.

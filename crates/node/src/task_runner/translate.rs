@@ -1,12 +1,11 @@
-//! Translates between the worker's state machine and the slot supervisors, the processes that
-//! execute task attempts (runs). Builds each run's specification and environment, and classifies
-//! its result.
+//! Translates between the worker's state machine and the slot supervisors. Builds each run's
+//! specification and environment, and classifies its result.
 //!
 //! A task's environment depends on two distinctions:
 //!
 //! - A worker either belongs to a site, or serves a single user command such as `muster run`.
-//! - A task runs either in a sandbox, or *in place* in the user's own directory. An in-place task
-//!   brings the environment of the user's shell.
+//! - A task runs either in a sandbox, or in place. An in-place task brings the environment of the
+//!   user's shell.
 
 use std::env;
 use std::ffi::OsString;
@@ -102,8 +101,8 @@ impl BaseEnv {
     }
 }
 
-/// Returns the settings shared by all attempts that have the same template (the common options of
-/// one submission) as `start`. `gpus` holds the variables that select their GPUs.
+/// Returns the settings shared by all attempts that have the same template as `start`. `gpus` holds
+/// the variables that select their GPUs.
 pub(super) fn shared_spec(
     start: &StartRun,
     base_env: &BaseEnv,

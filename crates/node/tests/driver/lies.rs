@@ -1,8 +1,8 @@
 //! Tests that wrong contents never enter a content store. One test sends malformed replies and
 //! uploads. The other changes a user's file after it was hashed.
 //!
-//! Each case also checks that a `ProtectedTree`, a directory of canary files, is untouched.
-//! `crates/testkit/hostile-cases.md` lists the cases.
+//! Each case also checks that a `ProtectedTree` is untouched. `crates/testkit/hostile-cases.md`
+//! lists the cases.
 
 use std::fs;
 use std::os::unix::fs::symlink;

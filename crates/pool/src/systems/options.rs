@@ -10,8 +10,7 @@ impl Definition {
     /// in a job with 4, so the result is `--cores`.
     pub fn oversized_option(&self) -> Option<&'static str> {
         let user_shape = self.system.job_shape(self);
-        // PBS chunks (per-node requests such as `select=2:ncpus=4`) without a GPU count request
-        // zero GPUs.
+        // PBS chunks without a GPU count request zero GPUs.
         let gpus = user_shape.gpus.or(self.requested_chunks().map(|_| 0));
         if user_shape.fixes_cores
             && user_shape

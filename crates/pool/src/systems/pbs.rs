@@ -133,8 +133,7 @@ impl Handler for Pbs {
             .collect()
     }
 
-    /// Determines which resources the user's `qsub` options already specify. A *chunk* is a
-    /// per-node request: `select=2:ncpus=4` asks for two chunks of 4 cores.
+    /// Determines which resources the user's `qsub` options already specify.
     fn job_shape(&self, definition: &Definition) -> JobShape {
         let chunks = definition.requested_chunks();
         let is_fixed = |name| chunks.is_some() || definition.pbs_resource(name).is_some();
@@ -235,8 +234,8 @@ fn submit(submission: &JobSubmission<'_>, extra_args: &[&str]) -> CommandLine {
 fn size_resources(submission: &JobSubmission<'_>) -> Vec<String> {
     let definition = submission.definition;
     let requested = &submission.job.shape;
-    // State the node size explicitly, because a chunk (a per-node request) without a size may get
-    // one core and 256 MB, even on an exclusive node.
+    // State the node size explicitly, because a chunk without a size may get one core and 256 MB,
+    // even on an exclusive node.
     let node = definition.node_size.unwrap_or_default();
     let node_memory = if definition.no_memory { 0 } else { node.memory_bytes >> 20 };
     // The name, amount per node and unit of each resource.

@@ -37,7 +37,7 @@ impl Handler for Slurm {
         Some(submit(submission, &["--test-only"]))
     }
 
-    /// Every job that differs from the pool's default request gets its own trial (a dry run).
+    /// Every job that differs from the pool's default request gets its own trial.
     fn needs_trial(&self, _job: &Job, is_default_request: bool) -> bool {
         !is_default_request
     }

@@ -1,8 +1,7 @@
 //! Supports batch systems that Muster does not know. The user supplies three shell commands that
 //! submit, list and cancel jobs, with placeholders such as `{script}` and `{id}`.
 //!
-//! The output format of these commands is unknown, so parsing is heuristic. A job has a *number*
-//! and a *name*, both chosen by the pool, and an *id*, chosen by the batch system.
+//! The output format of these commands is unknown, so parsing is heuristic.
 
 use std::collections::BTreeMap;
 

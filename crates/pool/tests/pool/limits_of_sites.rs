@@ -53,7 +53,7 @@ fn s3_a_full_pool_retires_one_job_for_a_wider_task_and_kills_no_task() {
 
     (site.tasks.resources, site.tasks.count) = (Resources::cores(2), 1);
     site.run_for(600);
-    // Job 1 is retired (it gets no new tasks), but is cancelled only once it is idle.
+    // Job 1 is retired, but is cancelled only once it is idle.
     assert_eq!(Vec::from_iter(site.pool.retired_jobs()), [1]);
     assert_eq!(site.cancelled(), [0; 0]);
 

@@ -1,6 +1,5 @@
 //! Tests that a pool cancels only its own batch jobs, and counts each job towards `max_workers`
-//! until Slurm no longer lists the job. The prefix `b1_` refers to guarantee B1 in
-//! `docs/reference/guarantees.md`.
+//! until Slurm no longer lists the job.
 //!
 //! In these tests, the pool names its first job `muster-p-0a-1`, and Slurm gives it the id 7. The
 //! job `thesis` has the same id, but does not belong to the pool.

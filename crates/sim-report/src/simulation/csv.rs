@@ -21,8 +21,8 @@ pub fn files(report: &RunReport) -> [(&'static str, String); 9] {
     ]
 }
 
-/// Formats the `tasks.csv` of a sweep (a series of simulations), one simulation at a time. Each row
-/// ends with its simulation's seed and the scenario settings that `--set` overrode.
+/// Formats the `tasks.csv` of a sweep, one simulation at a time. Each row ends with its
+/// simulation's seed and the scenario settings that `--set` overrode.
 #[derive(Debug, Default)]
 pub struct SweepTasks {
     has_header: bool,

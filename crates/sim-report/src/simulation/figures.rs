@@ -225,7 +225,7 @@ pub fn caches(report: &RunReport) -> StackedBarChart {
     }
 }
 
-/// Charts the latency of each hop, that is, each stage of an attempt, such as "lease to start".
+/// Charts the latency of each hop.
 pub fn latency(report: &RunReport) -> PercentileChart {
     let rows = report.latency.iter().map(|hop| percentiles::PercentileRow {
         name: hop.hop.clone(),

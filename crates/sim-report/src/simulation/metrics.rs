@@ -263,8 +263,7 @@ fn loss_metrics(reports: &[Value]) -> Vec<Metric> {
     metrics.collect()
 }
 
-/// Returns a median latency metric for each hop (a step such as "lease to start") in any of the
-/// reports.
+/// Returns a median latency metric for each hop in any of the reports.
 fn latency_metrics(reports: &[Value]) -> Vec<Metric> {
     let mut hops: Vec<&str> = Vec::new();
     for report in reports {

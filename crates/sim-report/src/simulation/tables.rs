@@ -249,7 +249,7 @@ pub fn files(report: &RunReport) -> Table {
     table
 }
 
-/// Tabulates the latency of each hop, that is, each stage of an attempt, such as "lease to start".
+/// Tabulates the latency of each hop.
 pub fn latency(report: &RunReport) -> Table {
     let columns = ["from", "measured", "median", "90th percentile", "99th percentile"];
     let mut table = Table::new("Latency by hop", columns);

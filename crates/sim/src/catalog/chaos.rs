@@ -1,9 +1,8 @@
-//! Chaos tests for the catalog, a Raft-replicated directory. A seed determines the replicas,
-//! clients, operator actions and faults. After all faults have ended ("healing"), the catalog must
-//! recover.
+//! Chaos tests for the catalog. A seed determines the replicas, clients, operator actions and
+//! faults. After all faults have ended ("healing"), the catalog must recover.
 //!
-//! To test the checks themselves, a run can target a mutant: a deliberate bug in the catalog. The
-//! run then uses only the faults that can expose that bug.
+//! To test the checks themselves, a run can target a mutant. The run then uses only the faults that
+//! can expose that bug.
 
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -23,9 +23,9 @@ pub struct Geography {
 impl Geography {
     /// Generates a random geography.
     ///
-    /// A test that targets a deliberate bug (a mutant) gets a fixed geography instead. `target` is
-    /// the bug that the test is designed to expose. `mutant` is the bug that is actually switched
-    /// on: `target`, or `CatalogMutant::None` in a control run, which must pass.
+    /// A test that targets a mutant gets a fixed geography instead. `target` is the bug that the
+    /// test is designed to expose. `mutant` is the bug that is actually switched on: `target`, or
+    /// `CatalogMutant::None` in a control run, which must pass.
     pub fn draw(seed: u64, hosts: usize, target: CatalogMutant, mutant: CatalogMutant) -> Self {
         let mut rng = Rng::new(seed ^ 0x6e0_6a9);
         // With this bug, replicas redirect clients to the leader instead of forwarding requests.

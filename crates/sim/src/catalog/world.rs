@@ -5,7 +5,7 @@
 //! same state at the same log position.
 //!
 //! Branches on `self.mutant` inject deliberate bugs, to verify that the tests detect them. Plain
-//! `u64` times are in microseconds, and an `Lsn` is the sequence number of a journal record.
+//! `u64` times are in microseconds.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -74,7 +74,7 @@ impl FaultKind {
     ];
 }
 
-/// The faults that a profile (a named configuration of chaos tests) allows.
+/// The faults that a profile allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AllowedFaults {
     /// The kinds that may be injected.

@@ -106,7 +106,7 @@ pub fn run_time_favours(feature: Feature, run_time_us: &u64) -> bool {
     }
 }
 
-/// Returns whether a template (the settings shared by tasks submitted together) favours a feature.
+/// Returns whether a template favours a feature.
 pub fn template_favours(feature: Feature, template: &Template) -> bool {
     let mut outputs = template.outputs.iter();
     template.command != Command::Noop

@@ -1,5 +1,4 @@
-//! Generates a chaos test's world from a seed: its actors (simulated processes), workload and
-//! faults.
+//! Generates a chaos test's world from a seed: its actors, workload and faults.
 
 mod chains;
 mod shared;
@@ -241,8 +240,7 @@ impl TopologyBuilder {
     }
 
     /// Adds at least one worker to every master and foreman, so that every task can run. Each
-    /// master's first worker advertises `LICENCE`, a worker feature (label) that some tasks
-    /// require.
+    /// master's first worker advertises `LICENCE`, a worker feature that some tasks require.
     fn add_workers(&mut self, rng: &mut Rng, profile: &Profile) {
         let parents: Vec<ActorId> = self.masters.iter().chain(&self.foremen).copied().collect();
         let extra_workers = rng.between(0, profile.workers_max);

@@ -26,8 +26,8 @@ pub struct Operator {
     rng: Rng,
     mean_interval: Span,
     next_action_at: Time,
-    /// Processes that have received SIGTERM. The value is the process's incarnation (its start
-    /// count) and the time at which it gets SIGKILL.
+    /// Processes that have received SIGTERM. The value is the process's incarnation and the time at
+    /// which it gets SIGKILL.
     terminating: BTreeMap<ActorId, (u32, Time)>,
     next_poll_at: Time,
     /// The foremen whose site rules are restricted, and when each restriction is lifted.
@@ -167,10 +167,9 @@ impl Operator {
             return;
         }
         let backup = self.backups.get(&master).cloned();
-        // Peers obey the master with the highest epoch, a number that grows with each start. A
-        // master restored from a backup has an outdated epoch, so it must take over: jump above the
-        // epochs of its predecessors. A real master learns that bound from the catalog. Here,
-        // `known_epoch` supplies it.
+        // Peers obey the master with the highest epoch. A master restored from a backup has an
+        // outdated epoch, so it must take over: jump above the epochs of its predecessors. A real
+        // master learns that bound from the catalog. Here, `known_epoch` supplies it.
         let mut known_epoch = Epoch(2 * TAKE_OVER_EPOCHS * settings.location as u32);
         if let Some(earlier) = settings.take_over {
             known_epoch = known_epoch.max(earlier).max(last_epoch);
@@ -257,8 +256,7 @@ fn draw_budget(rng: &mut Rng) -> Budget {
     }
 }
 
-/// Sets a foreman's rules, which persist across restarts. Keeps the existing `reserve` setting (how
-/// much work the site takes in advance).
+/// Sets a foreman's rules, which persist across restarts. Keeps the existing `reserve` setting.
 fn set_rules(world: &mut ChaosWorld, foreman: ActorId, mut new: SiteRules) {
     if let RoleConfig::Foreman { rules, .. } = world.role_config_mut(foreman) {
         new.reserve = rules.reserve;

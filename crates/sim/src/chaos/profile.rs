@@ -1,5 +1,5 @@
-//! Named chaos test profiles. A profile bounds the size of the simulated federation (the "world")
-//! and selects the faults that a seed may inject.
+//! Named chaos test profiles. A profile bounds the size of the world and selects the faults that a
+//! seed may inject.
 
 use std::fmt;
 
@@ -156,7 +156,7 @@ impl Profile {
     }
 
     /// Returns a profile in which masters are often unreachable and many tasks wait for few
-    /// workers. This exercises reserves, the tasks that a site may start without its master.
+    /// workers. This exercises reserves.
     fn absent_masters() -> Profile {
         use FaultKind::{Crash, CutLongRun, LongAbsence, Partition};
         Profile {

@@ -1,7 +1,7 @@
-//! Records a readable transcript of a chaos run (a simulation with random faults), for debugging.
+//! Records a readable transcript of a chaos run, for debugging.
 //!
 //! The transcript follows a few selected tasks, normally those involved in the failure. Each line
-//! has the virtual time in seconds and an event. Actors (simulated processes) appear as numbers.
+//! has the virtual time in seconds and an event. Actors appear as numbers.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Write;
@@ -59,7 +59,7 @@ impl Transcript {
         }
     }
 
-    /// Describes what a frame (a network message) says about the selected tasks, if anything.
+    /// Describes what a frame says about the selected tasks, if anything.
     fn describe_frame(&mut self, frame: &Frame, endpoints: [ActorId; 2]) -> Option<String> {
         let kind = frame.kind();
         if matches!(

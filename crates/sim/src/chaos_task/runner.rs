@@ -1,5 +1,5 @@
-//! Computes the result of a run (one attempt) of a `ChaosTask`, the simulated program of the chaos
-//! tests. Follows the rules of the real task runner.
+//! Computes the result of a run of a `ChaosTask`, the simulated program of the chaos tests. Follows
+//! the rules of the real task runner.
 //!
 //! The program works in equally long steps, and can resume from a checkpoint. A run that was asked
 //! to exit is never reported as successful. Such a run leaves a checkpoint only if it made progress

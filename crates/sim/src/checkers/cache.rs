@@ -26,13 +26,12 @@ use crate::checkers::{ActorsByRole, Findings};
 
 /// The files that foremen and workers need, according to the frames that they received.
 ///
-/// An actor is a simulated process. In each key, the first `ActorId` is the foreman or worker that
-/// holds the files.
+/// In each key, the first `ActorId` is the foreman or worker that holds the files.
 #[derive(Debug)]
 pub struct CacheChecker {
     foremen: BTreeSet<ActorId>,
     workers: BTreeSet<ActorId>,
-    /// The templates (settings and inputs shared by many tasks) that each actor has received.
+    /// The templates that each actor has received.
     templates: BTreeMap<(ActorId, MasterId, TemplateId), Arc<Template>>,
     /// The highest epoch that each actor has seen from each master. A master's epoch grows with
     /// every restart, and assignments from older epochs are ignored.
@@ -318,8 +317,7 @@ impl CacheChecker {
         }
     }
 
-    /// Records the inputs and checkpoints of a foreman's reserve: the tasks that it may start while
-    /// its master is unreachable.
+    /// Records the inputs and checkpoints of a foreman's reserve.
     fn track_restart_files(&mut self, actor: ActorId, master: MasterId, event: ReserveEvent) {
         if let ReserveEvent::Added(batch) = event {
             for task in &batch.tasks {

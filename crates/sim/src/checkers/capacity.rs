@@ -1,5 +1,5 @@
 //! Checks that the attempts running on a worker never exceed its cores, memory, disk, GPUs or
-//! counted resources (custom resources with a number of units, such as licences).
+//! counted resources.
 
 use std::collections::BTreeMap;
 

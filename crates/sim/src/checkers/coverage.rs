@@ -7,8 +7,8 @@ use std::fmt;
 /// Defines the `Feature` enum and `Feature::ALL` from one list.
 macro_rules! features {
 ($($(#[$doc:meta])* $name:ident,)*) => {
-/// Something that can happen to a task or to a run (one execution of a task on a worker). A feature
-/// is "reached" once it has taken effect in a test.
+/// Something that can happen to a task or to a run. A feature is "reached" once it has taken effect
+/// in a test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature { $($(#[$doc])* $name,)* }
 
@@ -84,7 +84,7 @@ features! {
     Retry,
     /// The task is retried with corrected inputs.
     Correction,
-    /// The task is leased while another site or worker is being drained (gets no new work).
+    /// The task is leased while another site or worker is being drained.
     Drain,
     /// A run is ended by `site stop --now`.
     SiteStop,
@@ -126,14 +126,14 @@ impl FeatureSet {
 pub struct Coverage {
     /// For each feature, the features that took effect on the same task.
     on_same_task: [FeatureSet; Feature::ALL.len()],
-    /// For each feature, the features that took effect in the same world (one simulation).
+    /// For each feature, the features that took effect in the same world.
     in_same_world: [FeatureSet; Feature::ALL.len()],
 }
 
 /// Where two features must occur together for their pair to count as reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// In the same world (one simulation).
+    /// In the same world.
     World,
     /// On one task, its retries and its recomputations.
     Task,

@@ -19,7 +19,7 @@ use crate::checkers::{Facts, Findings};
 pub struct DurabilityChecker {
     durable_results: BTreeSet<(ActorId, AttemptId)>,
     /// The progress of the last durable checkpoint, keyed by `(foreman, attempt)`. Has entries only
-    /// for the foreman's *reserve*: the attempts that it may start or restart without its master.
+    /// for the foreman's reserve.
     durable_checkpoints: BTreeMap<(ActorId, AttemptId), Span>,
     /// The progress that a foreman's child, such as a worker, has reported for an interrupted
     /// attempt. Keyed by `(foreman, child, attempt)`.
@@ -67,7 +67,7 @@ impl DurabilityChecker {
         }
     }
 
-    /// Tracks a record that has become durable in a foreman's journal (its spool).
+    /// Tracks a record that has become durable in a foreman's journal.
     fn track_spool_record(&mut self, foreman: ActorId, record: &[u8]) {
         match SpoolEvent::decode(record) {
             Ok(SpoolEvent::Spooled(results)) => {

@@ -1,8 +1,5 @@
 //! Checks that the reason reported for each unsuccessful task is justified by events in the
 //! simulation. For example, a task may end as cancelled only if a user asked to cancel it.
-//!
-//! The `TaskBook` (`book`) is the checkers' own record of all tasks and outcomes. A *producer* is a
-//! task whose output another task reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,8 +24,8 @@ pub struct FailureChecker {
     restricted_sites: BTreeSet<String>,
     /// The sites at which a disk has been full.
     full_sites: BTreeSet<String>,
-    /// The leased tasks that have not been reported yet, by the sender (parent) and the receiver
-    /// (child) of the lease.
+    /// The leased tasks that have not been reported yet, by the sender and the receiver of the
+    /// lease.
     leased: BTreeMap<(ActorId, ActorId), BTreeSet<TaskKey>>,
     /// For each task, how many times the link to its worker or foreman was lost.
     ///

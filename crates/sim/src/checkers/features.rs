@@ -5,7 +5,7 @@
 //! records, frames and runs for evidence of each feature.
 //!
 //! Each variant of `Feature` documents its evidence. The tracker looks up tasks in `facts.book`,
-//! and their runs (executions on a worker) in `facts.runs`.
+//! and their runs in `facts.runs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,15 +32,14 @@ pub struct FeatureTracker {
     /// When a task of each submit with `--delay` last started. The key is the category name, which
     /// is unique to the submit.
     last_starts: BTreeMap<String, Time>,
-    /// Each master's current epoch, a number that grows with every restart.
+    /// Each master's current epoch.
     epochs: BTreeMap<MasterId, Epoch>,
-    /// The tasks that were open (had no outcome) when each master's journal was compacted.
+    /// The tasks that were open when each master's journal was compacted.
     open_at_compaction: BTreeMap<ActorId, Vec<TaskKey>>,
     /// Attempts that a parent has asked to stop with a `Vacate` frame.
     vacated: BTreeSet<AttemptId>,
-    /// Attempts that were *leased ahead*: assigned while the tasks that they depend on were
-    /// unfinished. This is noted at assignment. By the time that the run starts, a restore from a
-    /// backup may have made a finished predecessor look unfinished.
+    /// Attempts that were leased ahead. This is noted at assignment. By the time that the run
+    /// starts, a restore from a backup may have made a finished predecessor look unfinished.
     leased_ahead: BTreeSet<AttemptId>,
 }
 

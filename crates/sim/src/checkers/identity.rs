@@ -15,7 +15,7 @@ use crate::chaos_task::{ChaosTask, SEATS};
 use crate::checkers::task_book::TaskDescription;
 use crate::checkers::{Facts, Findings};
 
-/// Remembers the template (the settings shared by a batch of tasks) for each template ID.
+/// Remembers the template for each template ID.
 #[derive(Debug, Default)]
 pub struct IdentityChecker {
     templates: BTreeMap<(MasterId, TemplateId), Arc<Template>>,

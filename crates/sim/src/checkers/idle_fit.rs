@@ -26,9 +26,8 @@ pub(super) struct IdleFitChecker {
     waiting_since: BTreeMap<TaskKey, Time>,
     /// The last start or end of a run at each worker.
     last_activity: BTreeMap<ActorId, Time>,
-    /// The categories (named groups of similar tasks) in which a task failed for a reason other
-    /// than a missing program. These categories are skipped, because the scheduler may wrongly
-    /// blame hosts for the failures.
+    /// The categories in which a task failed for a reason other than a missing program. These
+    /// categories are skipped, because the scheduler may wrongly blame hosts for the failures.
     failing_categories: BTreeSet<(MasterId, String)>,
 }
 
@@ -122,7 +121,7 @@ fn category_key(key: TaskKey, task: &BookedTask) -> (MasterId, String) {
 }
 
 /// Returns whether a task needs nothing but a free slot on a worker that is large enough and has
-/// the required features (labels). The module documentation lists the tasks that need more.
+/// the required features. The module documentation lists the tasks that need more.
 pub(super) fn needs_only_a_slot(task: &TaskDescription) -> bool {
     let template = &task.template;
     let ChaosTask { quirk, .. } = task.program;

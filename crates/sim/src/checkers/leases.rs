@@ -1,20 +1,19 @@
-//! Checks that a task is not leased to a second child (worker or foreman) while the first may still
-//! hold it (M7 and F3 in `docs/reference/guarantees.md`). Each lease is for one numbered *attempt*
-//! at the task.
+//! Checks that a task is not leased to a second child while the first may still hold it (M7 and F3
+//! in `docs/reference/guarantees.md`).
 //!
-//! A parent (master or foreman) must assume that a child still holds an attempt:
+//! A parent must assume that a child still holds an attempt:
 //!
 //! - while the link is up,
 //! - during the grace period after a disconnect, and
-//! - after a master's restart, until the child's inventory (its list of attempts) has arrived.
+//! - after a master's restart, until the child's inventory has arrived.
 //!
 //! The checker rebuilds each parent's table of leases from the frames that it observes. A parent
 //! may queue a frame (at `queued_at`) and send it only after a journal sync. So a second lease of a
 //! held task is at first only a suspected conflict: the cancellation of the first lease may still
 //! be queued.
 //!
-//! A task may be *leased ahead*: before its predecessors (the tasks that it depends on) have ended.
-//! The parent may withdraw such a lease, for example if a predecessor runs at another child.
+//! A task may be leased ahead. The parent may withdraw such a lease, for example if a predecessor
+//! runs at another child.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,8 +41,8 @@ pub struct LeaseChecker {
     /// For each `(parent, predecessor)`, the leased-ahead tasks that depend on that predecessor.
     successors: BTreeMap<(ActorId, TaskKey), BTreeSet<TaskKey>>,
     suspected_conflicts: Vec<SuspectedConflict>,
-    /// The templates (settings shared by a batch of tasks) that allow stragglers to be aborted.
-    /// Their tasks are not checked, because they may be aborted and leased again at any time.
+    /// The templates that allow stragglers to be aborted. Their tasks are not checked, because they
+    /// may be aborted and leased again at any time.
     fast_abort_templates: BTreeSet<(MasterId, TemplateId)>,
 }
 

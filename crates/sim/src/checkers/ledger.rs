@@ -34,9 +34,8 @@ pub struct OutcomeChecker {
     acknowledged_to_worker: BTreeSet<(ActorId, AttemptId)>,
     /// Failed attempts that a foreman may rerun on another host, although they were acknowledged.
     rerunnable_attempts: BTreeSet<AttemptId>,
-    /// The attempts in each site's reserve (tasks that the site may start without the master), as
-    /// `(foreman, attempt)`. An entry is removed when the master leases or acknowledges the
-    /// attempt.
+    /// The attempts in each site's reserve, as `(foreman, attempt)`. An entry is removed when the
+    /// master leases or acknowledges the attempt.
     ///
     /// The master may lease such an attempt without knowing that the site has already run it. The
     /// lease is allowed, but the site must not run the attempt again.

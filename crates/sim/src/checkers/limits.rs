@@ -1,7 +1,6 @@
-//! Checks that the attempts of a submit (tasks submitted together) obey its concurrency limit
-//! (`-j`) and start interval (`--delay`), including retries and speculative duplicates. Also checks
-//! the use of seats, a custom resource that a whole project shares: `SEATS.0` is its name and
-//! `SEATS.1` its capacity.
+//! Checks that the attempts of a submit obey its concurrency limit (`-j`) and start interval
+//! (`--delay`), including retries and speculative duplicates. Also checks the use of seats, a
+//! custom resource that a whole project shares: `SEATS.0` is its name and `SEATS.1` its capacity.
 //!
 //! A master cannot control an attempt that it has cancelled or whose link is lost. An attempt is
 //! therefore counted only while the master and all foremen in between know about the attempt.

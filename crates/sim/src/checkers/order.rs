@@ -1,8 +1,5 @@
-//! Checks that a task runs only after the tasks that it depends on, its predecessors (guarantee
-//! M10). The master may lease a task to a site before the predecessors have ended, which is called
-//! *leasing ahead*. The site must then keep the order (guarantee F8).
-//!
-//! The `TaskBook` (`book`) lists the tasks and outcomes that masters have made durable.
+//! Checks that a task runs only after its predecessors (guarantee M10). The master may lease a task
+//! to a site before the predecessors have ended. The site must then keep the order (guarantee F8).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,8 +20,8 @@ use crate::checkers::{Facts, Findings, TaskBook};
 pub struct OrderChecker {
     last_starts: BTreeMap<AttemptId, Time>,
     first_successes: BTreeMap<AttemptId, Time>,
-    /// The tasks whose successful result a foreman has made durable in its journal (its spool).
-    /// Holds each task's `uid`, a number that the task shares with its retries.
+    /// The tasks whose successful result a foreman has made durable in its journal. Holds each
+    /// task's `uid`, a number that the task shares with its retries.
     durable_at_site: BTreeSet<u64>,
 }
 

@@ -3,8 +3,7 @@
 //! (guarantee M10).
 //!
 //! The reference runs the task once and without interruption, on the inputs that its user submitted
-//! and on the recorded outputs of its producers (the predecessors whose files it reads). Those
-//! outputs were checked in the same way.
+//! and on the recorded outputs of its producers. Those outputs were checked in the same way.
 //!
 //! A lost output may be recomputed with different contents, so an output can have several versions.
 //! If two tasks read different versions, the later outcome must carry a `mixed_input` warning. This
@@ -169,8 +168,7 @@ fn matches_reference(task: &TaskDescription, produced_inputs: &[Files], ran: &Ru
     let template = &task.template;
     let body = &task.body;
     let is_file = |input: &InputFile| input.kind != InputKind::Archive;
-    // A task's own input file replaces a file of the same name in its template (the settings that
-    // it shares with other tasks).
+    // A task's own input file replaces a file of the same name in its template.
     let is_replaced = |input: &&InputFile| {
         is_file(input)
             && body

@@ -1,5 +1,4 @@
-//! Checks each site's reserve: the waiting tasks that it may start while its master is unreachable
-//! (guarantee F8).
+//! Checks each site's reserve (guarantee F8).
 //!
 //! A site must not use its reserve while the master is connected. A reserve must not hold a task
 //! that:

@@ -1,6 +1,6 @@
 //! Checks that masters and foremen obey their operators. They must not assign a task:
 //!
-//! - to a host or site during its drain window, a period in which it must get no tasks;
+//! - to a host or site during its drain window;
 //! - against a site's rules, for example while the site is closed;
 //! - after they have received SIGTERM.
 
@@ -27,7 +27,7 @@ pub struct RuleChecker {
 
 impl RuleChecker {
     /// Returns the rules of a site, or `None` if they are the defaults. The comparison ignores
-    /// `reserve` (how much work the site takes in advance), which is no restriction.
+    /// `reserve`, which is no restriction.
     pub fn rules_of(&self, foreman: ActorId) -> Option<&SiteRules> {
         self.rules
             .get(&foreman)

@@ -1,4 +1,4 @@
-//! Records the runs (executions of attempts on workers) in a chaos test, for use by the checkers.
+//! Records the runs in a chaos test, for use by the checkers.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! Converts between the simulator's `LocalInput` and `LocalEffect` and the role-specific inputs and
 //! effects of workers, foremen and masters.
 //!
-//! "Local" means on the process's own host: a worker starts and stops runs (executions of a task's
-//! program), and a foreman reads and writes its site's data files.
+//! "Local" means on the process's own host: a worker starts and stops runs, and a foreman reads and
+//! writes its site's data files.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! Builds the simulated world for a scenario: masters, foremen, users, and the pools that start
 //! workers.
 //!
-//! An actor is one simulated process. A scenario table such as `[[site]]` with `count = 3` creates
-//! three actors of one *kind*, which has the table's name.
+//! A scenario table such as `[[site]]` with `count = 3` creates three actors of one *kind*, which
+//! has the table's name.
 //!
 //! Disks and network links are modelled as *channels* of limited bandwidth. A link has one channel
 //! for each direction.
@@ -159,8 +159,7 @@ fn world_config(scenario: &Scenario, options: &RunOptions) -> WorldConfig {
     }
 }
 
-/// Returns a task model (which decides how simulated tasks run and end) for each entry of
-/// `recorded`. Tasks are numbered from 1 across all entries.
+/// Returns a task model for each entry of `recorded`. Tasks are numbered from 1 across all entries.
 fn recorded_task_models(recorded: &[RecordedWork]) -> Vec<TaskModel> {
     let mut first_task = 1;
     let mut models = Vec::new();

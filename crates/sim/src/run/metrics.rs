@@ -6,8 +6,8 @@
 //!
 //! Results are aggregated in two ways:
 //!
-//! - Traffic is summed by the *kind* of each actor (simulated process). For example, all foremen
-//!   from one `[[site]]` table of the scenario are one kind.
+//! - Traffic is summed by the *kind* of each actor. For example, all foremen from one `[[site]]`
+//!   table of the scenario are one kind.
 //! - Task statistics are summed by *group*. Each master, category, pool and site is a group with
 //!   its own row in the report.
 

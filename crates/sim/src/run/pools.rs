@@ -1,9 +1,8 @@
 //! Simulated batch systems, which start, evict, restart and stop a scenario's workers.
 //!
-//! A pool submits *pilots*: batch jobs that each run one worker. The batch system may evict a pilot
-//! and restart it on another machine, until the pilot's restart period ends. Each run of a pilot on
-//! one machine is a *session*. The worker keeps its name across sessions, but each session starts a
-//! new process without state.
+//! A pool submits pilots. The batch system may evict a pilot and restart it on another machine,
+//! until the pilot's restart period ends. Each run of a pilot on one machine is a *session*. The
+//! worker keeps its name across sessions, but each session starts a new process without state.
 //!
 //! Most pools request pilots at times that the scenario sets. An *on-demand* pool requests pilots
 //! only for waiting tasks. Pools, pilots and machines are identified by index.
@@ -659,7 +658,7 @@ impl Pool {
         }
     }
 
-    /// Creates a pilot's actor (its simulated worker process) when the pilot first starts.
+    /// Creates a pilot's actor when the pilot first starts.
     fn ensure_actor(
         &mut self,
         pilot: usize,

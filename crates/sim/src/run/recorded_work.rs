@@ -1,8 +1,8 @@
 //! Simulates tasks whose results are known in advance, either from a journal or from a workload
 //! that also runs on real processes.
 //!
-//! The tasks keep their real files and template (the settings that they share). Each program is
-//! replaced by a task model, which tells the simulator how long the task runs and how it ends.
+//! The tasks keep their real files and template. Each program is replaced by a task model, which
+//! tells the simulator how long the task runs and how it ends.
 
 use std::sync::Arc;
 

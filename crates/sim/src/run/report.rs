@@ -68,7 +68,7 @@ pub struct RunReport {
     pub caches: Vec<CacheReport>,
     /// The files that caused most traffic, at most 20.
     pub files: Vec<FileReport>,
-    /// The latency of each stage (hop) of an attempt.
+    /// The latency of each hop of an attempt.
     pub latency: Vec<Latency>,
     /// Workers and tasks over time.
     pub timeline: Vec<TimelinePoint>,

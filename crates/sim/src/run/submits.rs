@@ -1,10 +1,9 @@
-//! Converts a scenario's `[[work]]` tables to the submits that a real user would send. A submit
-//! consists of tasks and a template, which holds their common settings.
+//! Converts a scenario's `[[work]]` tables to the submits that a real user would send.
 //!
 //! A table with `tasks = 200` generates 200 tasks with one template. A table with a job list
-//! instead has one task ("job") per row, and one template per distinct combination of settings
-//! (`JobKind`). A row may also link its job into a task graph, by naming predecessors, inputs and
-//! outputs (`TaskLinks`).
+//! instead has one task per row, and one template per distinct combination of settings (`JobKind`).
+//! A row may also link its job into a task graph, by naming predecessors, inputs and outputs
+//! (`TaskLinks`).
 //!
 //! Simulated files have no contents, so their digests are derived from seeds.
 

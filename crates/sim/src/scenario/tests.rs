@@ -1,5 +1,5 @@
 //! Tests of parsing, overriding and validating scenarios. Most of them start from `SMALL`, at the
-//! end of this file. A variant is a named set of overrides in a scenario.
+//! end of this file.
 //!
 //! `bad` tests invalid input, and `month` is a reference model for the `folding-at-work` scenario.
 

@@ -1,9 +1,8 @@
 //! Hosts in the standby chaos tests: process starts and crashes, and a model of the primary's event
 //! loop.
 //!
-//! The primary is the active master. It appends random journal records that reference a file
-//! (`Names`) or release it (`Releases`), and replicates them to a standby. A mutant is a deliberate
-//! bug that the tests must detect.
+//! The primary appends random journal records that reference a file (`Names`) or release it
+//! (`Releases`), and replicates them to a standby.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
 //! Simulates replication for the standby chaos tests: the primary's sender, and the standby process
-//! that mirrors the primary's journal and files. The standby's copy is called a *mirror*.
+//! that mirrors the primary's journal and files.
 //!
 //! The standby connects and says what it already has. The primary answers with `Start`, then sends
 //! a snapshot if necessary, and then each change as a `Step`.

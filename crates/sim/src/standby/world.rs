@@ -1,8 +1,8 @@
 //! The event loop of a standby chaos test. It advances time, delivers messages, runs the catalog
 //! and injects faults.
 //!
-//! The test checks failover from a primary master to a standby, which keeps a copy of the journal
-//! called a mirror. The catalog records which disk is the primary's, and which mirror is in sync.
+//! The test checks failover from a primary master to a standby. The catalog records which disk is
+//! the primary's, and which mirror is in sync.
 
 use muster_catalog::{Directory, Proposal};
 use muster_proto::catalog::{CatalogCommand, CommandId, CommandReply, Key, Value, VersionedRecord};

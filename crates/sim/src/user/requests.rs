@@ -239,8 +239,7 @@ fn corrected_body(body: &TaskBody) -> TaskBody {
     body
 }
 
-/// Simulates a correction by adding an input to a template, the settings that all tasks of a submit
-/// share.
+/// Simulates a correction by adding an input to a template.
 ///
 /// A template without a submit ID is returned unchanged. The master can only match such a template
 /// to its submit by comparing contents, so a changed template would not match.

@@ -1,5 +1,5 @@
-//! Shares bandwidth among transfers with max-min fairness. A channel is one direction of a network
-//! link, and a path is the set of channels that a transfer crosses.
+//! Shares bandwidth among transfers with max-min fairness. A path is the set of channels that a
+//! transfer crosses.
 //!
 //! All rates rise together until a channel is saturated. The transfers on that channel then keep
 //! their rates, and the other rates continue to rise. No transfer can become faster without slowing

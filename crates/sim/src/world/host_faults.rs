@@ -23,8 +23,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.actors[actor.0].details.fault = Some((loss, self.now + span));
     }
 
-    /// If the host is faulty, refuses to start a run (an attempt on a worker) and returns `true`.
-    /// The worker learns of the refusal through a `RunLost` event shortly afterwards.
+    /// If the host is faulty, refuses to start a run and returns `true`. The worker learns of the
+    /// refusal through a `RunLost` event shortly afterwards.
     pub(super) fn refuse_run(&mut self, actor: ActorId, run_spec: &SimulatedRun) -> bool {
         let host = &self.actors[actor.0];
         let fault = host.details.fault.filter(|(_, until)| self.now < *until);
@@ -76,7 +76,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             let connection = self.network.get(older);
             // Endpoint 1 is the listener's end. It is silent while it receives no packets.
             let is_alive = connection.is_some_and(|older| !older.endpoints[1].is_silent);
-            // The mutant is a deliberate bug that closes the older connection even if it is alive.
+            // The mutant closes the older connection even if it is alive.
             if is_alive && !self.has_mutant(Mutant::PushOffNamesake) {
                 self.close_endpoint(conn, ConnectionSide::Listener, CloseMode::Notify);
                 // Truncate the name so that the suffix fits, as the real worker does.

@@ -1,4 +1,4 @@
-//! The table of open connections ("links") of one simulated process.
+//! The table of open links of one simulated process.
 
 use muster_proto::LinkId;
 use smallvec::SmallVec;

@@ -280,7 +280,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             self.grow_disk(to, &frame);
         }
         self.charge_frame(to, &frame);
-        // A mutant (a deliberately injected bug) may change or drop the frame.
+        // A mutant may change or drop the frame.
         if let Some(frame) = self.mutate_frame(to, link, frame) {
             self.handle_input(to, Input::Frame { link, frame });
         }

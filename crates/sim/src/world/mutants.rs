@@ -31,7 +31,7 @@ pub enum Mutant {
     WriteTwice,
     /// A restarting process reads a torn (partly written) record as if it were complete.
     KeepTorn,
-    /// Stale frames from an old epoch (an earlier run of the master) are accepted as current.
+    /// Stale frames from an old epoch are accepted as current.
     IgnoreEpoch,
     /// Reports that a child resends after reconnecting are lost.
     LoseInventoryReports,
@@ -41,7 +41,7 @@ pub enum Mutant {
     LoseRedelivery,
     /// A late result is attributed to the latest attempt.
     ConfuseAttempts,
-    /// A parent ignores a reconnecting child's inventory, the list of attempts that it still holds.
+    /// A parent ignores a reconnecting child's inventory.
     IgnoreInventory,
     /// A parent skips the grace period for a disconnected child.
     SkipGrace,
@@ -61,7 +61,7 @@ pub enum Mutant {
     BlameForDisk,
     /// A new connection always displaces a connected process that has the same name.
     PushOffNamesake,
-    /// Workers receive different templates (the settings that tasks share) under the same ID.
+    /// Workers receive different templates under the same ID.
     ReuseTemplateNumbers,
     /// A checkpoint holds only the files that `--checkpoint` names, and no other output.
     SaveOnlyState,

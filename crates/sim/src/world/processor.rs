@@ -5,7 +5,7 @@
 //! accumulate and are handled as one batch. Keep-alive packets also use CPU time.
 //!
 //! File contents bypass the event loop. The threads that transfer them and the disk that stores
-//! them are each modelled as a *channel*: a bandwidth limit that concurrent transfers share.
+//! them are each modelled as a channel.
 
 use muster_proto::wire::Frame;
 use muster_proto::{Span, Time};

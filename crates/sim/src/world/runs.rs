@@ -1,13 +1,12 @@
-//! Starts, queues, kills and finishes runs: the simulated executions of attempts on workers.
+//! Starts, queues, kills and finishes runs.
 //!
 //! A worker can queue a run behind another run, to start as soon as that run's slot is free.
 //! Recalling a run withdraws it from this queue.
 //!
-//! There are two kinds of tasks. Tasks from a scenario (a description of a workload) follow their
-//! `TaskModel`. Tasks of the random fault-injection tests are computed by `chaos_task`.
+//! There are two kinds of tasks. Tasks from a scenario follow their `TaskModel`. Tasks of the
+//! random fault-injection tests are computed by `chaos_task`.
 //!
-//! Each scheduled event carries an `incarnation`, the number of times that the worker has started,
-//! so that events from before a restart are ignored.
+//! Each scheduled event carries an `incarnation`, so that events from before a restart are ignored.
 
 use std::collections::VecDeque;
 

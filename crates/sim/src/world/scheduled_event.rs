@@ -1,5 +1,4 @@
-//! The events in the simulator's queue. An actor is a simulated host, a fetch is a file download,
-//! and a run is one execution of a task on a worker.
+//! The events in the simulator's queue.
 
 use muster_proto::AttemptId;
 use muster_proto::outcome::Loss;

@@ -3,7 +3,7 @@
 //!
 //! A `start_` method only schedules an event, and the matching `finish_` method does the work when
 //! the event is due. The event is ignored if the foreman has restarted meanwhile, which changes its
-//! `incarnation` (its number of starts).
+//! `incarnation`.
 
 use muster_foreman::{DataRequest, WriteRequest};
 use muster_proto::Digest;

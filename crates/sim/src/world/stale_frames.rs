@@ -1,8 +1,7 @@
-//! Injects stale frames: after a master restarts, delivers some of its old `Assign` frames (task
-//! leases) again.
+//! Injects stale frames: after a master restarts, delivers some of its old `Assign` frames again.
 //!
 //! Each start of a master has a higher epoch, so receivers must reject these frames. The
-//! `IgnoreEpoch` mutant (an injected bug) gives them the current epoch instead.
+//! `IgnoreEpoch` mutant gives them the current epoch instead.
 
 use std::collections::{BTreeMap, VecDeque};
 

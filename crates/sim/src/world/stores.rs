@@ -32,8 +32,7 @@ pub(super) struct StoreState {
     task_bytes_max: u64,
     /// The files read from the site's data directories. They use no space in the store.
     pub site_data: BTreeSet<Digest>,
-    /// The templates (settings and input files that tasks share) received so far. Their files count
-    /// towards the size of each task.
+    /// The templates received so far. Their files count towards the size of each task.
     templates: BTreeMap<(MasterId, TemplateId), Arc<Template>>,
     /// The contents of the files that the state machine has saved.
     saved_contents: BTreeMap<Digest, Vec<u8>>,

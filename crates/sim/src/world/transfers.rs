@@ -1,9 +1,8 @@
 //! Simulates file transfers between content stores.
 //!
-//! A fetch is one process's download of a file. In this module, `actor` downloads and `source`
-//! sends. A fetch can take several transfers, because a worker may try other workers as sources
-//! before it asks its parent. A transfer fails if the source's `incarnation` has changed, which
-//! means that the source has restarted.
+//! In this module, `actor` downloads and `source` sends. A fetch can take several transfers,
+//! because a worker may try other workers as sources before it asks its parent. A transfer fails if
+//! the source's `incarnation` has changed, which means that the source has restarted.
 //!
 //! Large files are streamed: a process forwards the file while still receiving it.
 //!

@@ -1,7 +1,6 @@
 //! Simulator tests with small scenarios whose results can be calculated by hand.
 //!
-//! Most tests modify the scenario `TWO_WORKERS`. The prefix `t1_` refers to guarantee T1 in
-//! `docs/reference/guarantees.md`.
+//! Most tests modify the scenario `TWO_WORKERS`.
 
 use crate::common::*;
 use crate::files;

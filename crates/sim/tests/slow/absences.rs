@@ -1,5 +1,5 @@
 //! Tests that sites keep working while their master is suspended, crashed or unreachable for hours
-//! (guarantee F8). Each site runs its reserve: waiting tasks that it may start without the master.
+//! (guarantee F8). Each site runs its reserve.
 //!
 //! A campaign is a simulated day of work. Each campaign is compared with the same campaign without
 //! the outage. As a control, the campaign also runs without reserves, and must then finish far

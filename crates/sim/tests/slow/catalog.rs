@@ -1,6 +1,5 @@
 //! Checks that the catalog keeps its guarantees under random faults, and that the chaos tests
-//! detect every mutant (a deliberately injected bug). A prefix such as `c4_` names a guarantee in
-//! `docs/reference/guarantees.md`.
+//! detect every mutant.
 
 use muster_sim::catalog::chaos::{MutantMode, run_seed, run_seeds};
 use muster_sim::catalog::conditions::CatalogMutant;

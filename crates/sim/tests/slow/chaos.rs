@@ -1,5 +1,4 @@
-//! Runs many seeds of each chaos profile. The prefix `q1_` names a guarantee in
-//! `docs/reference/guarantees.md`.
+//! Runs many seeds of each chaos profile.
 
 use std::ops::Range;
 
@@ -20,7 +19,7 @@ const SEEDS: u64 = 500;
 const SEEDS_PER_PAIR_MAX: usize = 100;
 
 /// Every pair of product features, such as checkpoints and retries, must be exercised together. For
-/// each pair that is not yet covered, runs seeds that are steered (biased) towards the pair.
+/// each pair that is not yet covered, runs seeds that are steered towards the pair.
 ///
 /// Normally both features must affect the same task (`Scope::Task`). If one of them is rare, it is
 /// enough that both occur in the same simulation (`Scope::World`). `cargo xtask soak` makes no such

@@ -2,7 +2,7 @@
 //! accounting (the ledger), core time budgets and failure limits.
 //!
 //! Each test simulates one workload and checks it against `world.observer.0`, the simulator's own
-//! list of all runs. A run is one attempt of a task on a worker.
+//! list of all runs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

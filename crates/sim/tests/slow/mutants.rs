@@ -1,9 +1,7 @@
-//! Mutation tests for the chaos checkers. Each test injects one deliberate bug (a mutant) into the
-//! simulator.
+//! Mutation tests for the chaos checkers. Each test injects one mutant into the simulator.
 //!
 //! For example, `assert_caught(Mutant::SkipGrace, 400, &["leases"])` asserts that the `leases`
-//! checker detects the bug within 400 seeds. A prefix such as `m13_` names a guarantee in
-//! `docs/reference/guarantees.md`.
+//! checker detects the bug within 400 seeds.
 
 use muster_sim::chaos::{Profile, describe_seed, run_seeds};
 use muster_sim::world::Mutant;

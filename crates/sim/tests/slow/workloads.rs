@@ -1,6 +1,6 @@
-//! Tests for simulating a job list: a CSV table in which each row (job) describes one task. The
-//! simulator must run exactly these tasks. A person's rows with equal submit times are submitted in
-//! row order, except that a row follows the predecessor named in its `after` column.
+//! Tests for simulating a job list in CSV. The simulator must run exactly these tasks. A person's
+//! rows with equal submit times are submitted in row order, except that a row follows the
+//! predecessor named in its `after` column.
 
 use muster_proto::rng::Rng;
 

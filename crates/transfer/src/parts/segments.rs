@@ -1,5 +1,4 @@
-//! Requests the missing parts of a large file in segments. The file is divided into 16 KiB blocks
-//! called groups, and a segment is the set of groups that one stream fetches.
+//! Requests the missing parts of a large file in segments.
 //!
 //! Segments are requested in order. Over TCP, each transfer thread handles one long segment at a
 //! time. Over QUIC, as many segments are in flight as fit into the connection's window. Each

@@ -1,5 +1,4 @@
-//! Looks up a project in the catalog: its master's addresses, its id, and the primary record, which
-//! says which of the master's two processes is the primary and which is the standby.
+//! Looks up a project in the catalog: its master's addresses, its id, and the primary record.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! A process-wide cache of the addresses of the catalog's servers.
 //!
-//! The catalog is a replicated service. A client starts with configured addresses (`replicas`), and
-//! then learns the addresses of the current servers (`members`).
+//! A client starts with configured addresses (`replicas`), and then learns the addresses of the
+//! current servers (`members`).
 //!
 //! A daemon creates new clients long after it starts, for example when a standby master takes over.
 //! The configured servers may no longer exist by then, so a new client also tries the members that

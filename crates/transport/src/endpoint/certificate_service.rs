@@ -1,5 +1,4 @@
-//! Serves certificate requests, and queries for the trust list: the signed list of trusted
-//! authorities and revoked keys.
+//! Serves certificate requests, and queries for the trust list.
 //!
 //! Every listening process accepts certificate requests, even from hosts that have no certificate
 //! yet. A process that can read the authority's key answers the request. Any other process forwards

@@ -1,7 +1,6 @@
 //! `Link`, an authenticated QUIC connection to a peer, and the reasons why it can close.
 //!
-//! A bulk link carries files. On a fast path it may own parallel connections: extra connections to
-//! the same peer, each driven by a transfer thread.
+//! On a fast path a bulk link may own parallel connections, each driven by a transfer thread.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;

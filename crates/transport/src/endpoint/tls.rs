@@ -3,8 +3,7 @@
 //! Certificates and authorities are looked up at each handshake, because both can change while a
 //! process runs.
 //!
-//! An applicant is a host that is requesting a certificate. It may complete a handshake although
-//! the authority has not certified it yet.
+//! An applicant may complete a handshake although the authority has not certified it yet.
 
 use std::sync::Arc;
 

@@ -1,7 +1,4 @@
 //! QUIC transport parameters, and the reasons for their values.
-//!
-//! A bulk connection carries files. A parallel connection is an additional bulk connection on a
-//! fast path.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::{Arc, OnceLock};

@@ -1,6 +1,5 @@
 //! Backs up and restores a federation's certificate authority. One file holds its key, the
-//! certificates of its members (the hosts and people that have joined), and its trust list, which
-//! names the current authority and the revoked keys.
+//! certificates of its members, and its trust list.
 
 use std::collections::BTreeMap;
 use std::fs;

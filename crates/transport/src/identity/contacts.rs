@@ -1,5 +1,5 @@
 //! Records when, and from which address, each federation member last connected to a daemon on the
-//! certificate authority's host. A member is a host or person that joined with an invitation.
+//! certificate authority's host.
 
 use std::collections::BTreeMap;
 use std::fs;

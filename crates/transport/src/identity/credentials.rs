@@ -1,8 +1,8 @@
 //! A process's credentials: its certificate, its key, and the certificate authorities that it
 //! trusts.
 //!
-//! A federation (one Muster installation) has its own certificate authority. A process gets its
-//! certificate in one of three ways:
+//! A federation has its own certificate authority. A process gets its certificate in one of three
+//! ways:
 //!
 //! - On the host that holds the authority's key, the process issues the certificate itself.
 //! - Any other host joins with an invitation, and gets credentials whose key is called the *host

@@ -1,5 +1,4 @@
-//! The certificate authority's record of its members: the hosts and people that have joined the
-//! federation by invitation.
+//! The certificate authority's record of its members.
 
 use std::fs;
 use std::path::PathBuf;

@@ -6,8 +6,7 @@ use muster_proto::{Digest, Peer, Role};
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-/// The URI in an applicant's certificate. An applicant is a process that uses a self-signed
-/// certificate to request a real one.
+/// The URI in an applicant's certificate.
 pub(super) const APPLICANT_URI: &str = "muster-applicant:";
 
 /// A site's workers can share one certificate. To state its own name, each worker adds a

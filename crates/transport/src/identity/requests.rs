@@ -4,9 +4,9 @@
 //! that signs the request: an invitation's one-time key, or the key of an existing certificate. In
 //! a renewal, both are the same key.
 //!
-//! A *member* is a host or person that has joined, and may sign requests for its processes. For
-//! example, a head node signs the request for its foreman. The foreman's certificate then lists two
-//! keys: the foreman's own key, followed by the member's key (the *host key*).
+//! A member may sign requests for its processes. For example, a head node signs the request for its
+//! foreman. The foreman's certificate then lists two keys: the foreman's own key, followed by the
+//! member's key (the *host key*).
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! Revokes keys and rotates the certificate authority. Both publish a new trust list: the signed
-//! list of trusted authorities and revoked keys that spreads to all processes.
+//! Revokes keys and rotates the certificate authority. Both publish a new trust list.
 //!
 //! A rotation replaces the authority's key. The old key signs the new authority's certificate,
 //! which gives a `Successor`. A process that knows only an old authority follows the chain of

@@ -1,8 +1,7 @@
 //! Tracks where a process can renew its certificate, and the results of its renewal attempts.
 //!
-//! The authority is the key that signs all certificates. A process on the authority's host reads
-//! that key directly. Other hosts join by invitation, and a process on such a joined host sends its
-//! certificate requests through its parents.
+//! A process on the authority's host reads that key directly. Other hosts join by invitation, and a
+//! process on such a joined host sends its certificate requests through its parents.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

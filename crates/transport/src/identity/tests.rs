@@ -1,8 +1,8 @@
 //! Tests for key and identity files: permissions, concurrent creation, damage and persistence.
 //!
-//! Each federation (a set of processes that trust each other) has one certificate authority.
-//! `authority.key` holds its private key and its certificate, and `authority.pem` holds only the
-//! certificate. `identity.pem` holds the credentials that the authority issued to one peer.
+//! Each federation has one certificate authority. `authority.key` holds its private key and its
+//! certificate, and `authority.pem` holds only the certificate. `identity.pem` holds the
+//! credentials that the authority issued to one peer.
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};

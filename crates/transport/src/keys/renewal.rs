@@ -2,8 +2,7 @@
 //! expire (guarantee P7). A `Need` says what a certificate requires, such as nothing, renewal or a
 //! new key. More urgent needs compare as greater.
 //!
-//! Each process has its own credentials. A *joined host*, which entered the federation by
-//! invitation, stores three further sets that need renewal:
+//! Each process has its own credentials. A joined host stores three further sets that need renewal:
 //!
 //! - the host's own credentials, with which it requests credentials for its processes;
 //! - credentials for the user's commands;

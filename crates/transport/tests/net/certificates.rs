@@ -1,8 +1,7 @@
 //! Tests of joining, renewal, revocation and authority rotation, over real connections.
 //!
-//! The authority is the key that signs all certificates, and a rotation replaces it. `derive` uses
-//! a host's credentials to request a certificate for one of its processes. "nd" and "home" are site
-//! names.
+//! `derive` uses a host's credentials to request a certificate for one of its processes. "nd" and
+//! "home" are site names.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,6 +1,5 @@
 //! Tests with tasks that tamper with their two inputs, the files `in` and `large`. The stored files
 //! must stay intact or the damage must be detected, so that the next task gets intact inputs.
-//! `$PROTECTED` is a directory outside the sandbox that must not change.
 //!
 //! Each case has a name, a script and a list of declared outputs. In a name, `X-for-Y` means that
 //! the script replaces Y with X, and "it" is the input.

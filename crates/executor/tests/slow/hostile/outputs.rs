@@ -1,7 +1,6 @@
 //! Tests with tasks that leave a malicious directory entry where an output is expected. Each case
-//! has a name, a script and a list of declared outputs. `$PROTECTED` is a directory outside the
-//! sandbox that must not change; it holds the files `precious` and `twin` (which has a second hard
-//! link). A script exits with status 77 to skip its case.
+//! has a name, a script and a list of declared outputs. `$PROTECTED` holds the files `precious` and
+//! `twin` (which has a second hard link). A script exits with status 77 to skip its case.
 //!
 //! The sandbox starts with the input `in` and the parent directories of the outputs, which is why
 //! some scripts begin with `rmdir`. An output that cannot be collected is reported as *missing*. A

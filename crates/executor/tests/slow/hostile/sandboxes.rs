@@ -1,5 +1,4 @@
 //! Tests with tasks that tamper with their sandbox, or leave entries in it that are hard to remove.
-//! `$PROTECTED` is a directory outside the sandbox that cleanup must not change.
 //!
 //! A script starts in the sandbox `slots/0/box`, with the inputs `in` and `large`. So `../box` is
 //! the sandbox and `../../0` is the slot's directory. The files `../out` and `../err` capture the

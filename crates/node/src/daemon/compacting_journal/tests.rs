@@ -1,7 +1,5 @@
 //! Tests that a journal recovers if its disk fills up during a compaction. The compaction's copy of
 //! the records takes up space, which must be freed so that commits can succeed again.
-//!
-//! The prefix `m6_` refers to `docs/reference/guarantees.md`.
 
 use std::time::Duration;
 

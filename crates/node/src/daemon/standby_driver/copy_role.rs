@@ -1,5 +1,5 @@
-//! `role.json`, which records whether a master's state directory belongs to a primary, to a standby
-//! (a mirror), or to a primary that has been replaced.
+//! `role.json`, which records whether a master's state directory belongs to a primary, to a
+//! standby, or to a primary that has been replaced.
 
 use std::fs;
 use std::io;
@@ -24,8 +24,8 @@ pub(in crate::daemon) enum CopyRole {
     /// follows. It is `None` if the initial snapshot was interrupted.
     Mirror(Option<MirrorId>),
     /// A primary that has been replaced; the string gives the reason. It must not start again: each
-    /// start raises a master's epoch (its generation number), and the master with the highest epoch
-    /// wins, so the old primary could displace the new primary.
+    /// start raises a master's epoch, and the master with the highest epoch wins, so the old
+    /// primary could displace the new primary.
     Replaced(String),
 }
 

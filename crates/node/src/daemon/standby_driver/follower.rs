@@ -1,6 +1,6 @@
-//! Keeps a standby master's copy (*mirror*) of the primary master's state up to date. The follower
-//! finds the primary, reconnects when needed, and stores the *items* that the primary sends, such
-//! as journal records and files.
+//! Keeps a standby master's mirror of the primary master's state up to date. The follower finds the
+//! primary, reconnects when needed, and stores the *items* that the primary sends, such as journal
+//! records and files.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,5 +1,4 @@
-//! A standby's state directory, which holds a mirror: a continuously updated copy of the primary's
-//! journal and files. All calls block.
+//! A standby's state directory, which holds a mirror. All calls block.
 
 use std::path::Path;
 use std::{fs, io};
@@ -20,8 +19,7 @@ pub(super) struct MirrorDir {
     writer: StateWriter,
     /// Records whether the directory holds a mirror or a primary's own state.
     role: RoleFile,
-    /// The master id and the epoch (a number that grows with each start of the master) in the
-    /// journal, or `None` if the journal is empty.
+    /// The master id and the epoch in the journal, or `None` if the journal is empty.
     journal_identity: Option<(MasterId, Epoch)>,
     /// Whether this process has verified the stored files, which a power cut may have damaged.
     is_verified: bool,

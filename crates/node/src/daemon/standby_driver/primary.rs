@@ -1,15 +1,13 @@
 //! The primary master's side of replication to a standby master.
 //!
-//! A standby mirrors the primary's journal, so that it can take over the project. While it may take
-//! over, the primary must not acknowledge a record that the standby lacks. The master's event loop
-//! therefore adds its records to a shared `MirrorFeed`, and this module sets the limit up to which
-//! they may be acknowledged.
+//! While the standby may take over, the primary must not acknowledge a record that the standby
+//! lacks. The master's event loop therefore adds its records to a shared `MirrorFeed`, and this
+//! module sets the limit up to which they may be acknowledged.
 //!
 //! The limit comes from the `Primary` state machine, which this module drives. That machine also
 //! maintains the catalog entry that says which master is the primary.
 //!
-//! When another process (a successor) takes over the project, this module fences (stops) the
-//! master.
+//! When another process (a successor) takes over the project, this module fences the master.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

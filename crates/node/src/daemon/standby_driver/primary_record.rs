@@ -1,5 +1,4 @@
-//! Reads and updates the primary record: the catalog entry that says which master is a project's
-//! primary and which standby is in sync.
+//! Reads and updates the primary record.
 
 use std::time::Duration;
 

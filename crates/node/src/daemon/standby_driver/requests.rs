@@ -112,7 +112,6 @@ impl Connection {
                 return self.identify(send_stream, recv_stream).await;
             }
             (CopyRequest::Backup, Role::User) => return self.serve_backup(send_stream).await,
-            // A deputy is a standby host whose user may act for the project's owner.
             (CopyRequest::Backup, Role::Submitter) if self.context.feed.is_deputy(&self.link) => {
                 return self.serve_backup(send_stream).await;
             }

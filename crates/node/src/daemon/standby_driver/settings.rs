@@ -1,7 +1,7 @@
 //! Loads and saves a project's settings in the master's state directory.
 //!
 //! The settings are the project's owner, the hosts that may run a standby master, and the deputies.
-//! A deputy is a standby host whose user may act for the owner. Hosts are identified by their keys.
+//! Hosts are identified by their keys.
 
 use std::path::Path;
 use std::{fs, io};

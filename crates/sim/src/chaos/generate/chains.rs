@@ -1,8 +1,7 @@
 //! Generates chains of tasks for chaos tests. Each task of a chain, called a *step*, depends on the
 //! previous one.
 //!
-//! Chains test *leasing ahead*: a master hands a chain's later steps to a site before they are
-//! ready, so that the site can continue without the master (F8 in `docs/reference/guarantees.md`).
+//! Chains test leasing ahead (F8 in `docs/reference/guarantees.md`).
 
 use std::sync::Arc;
 
@@ -20,8 +19,8 @@ use crate::checkers::Feature;
 use crate::user::UserAction;
 
 impl TopologyBuilder {
-    /// Generates several parallel chains. Step `n` of all chains forms one submit (batch of tasks).
-    /// Some tasks also depend on another chain.
+    /// Generates several parallel chains. Step `n` of all chains forms one submit. Some tasks also
+    /// depend on another chain.
     pub(super) fn draw_chains(
         &mut self,
         rng: &mut Rng,
@@ -67,8 +66,7 @@ impl TopologyBuilder {
         submits
     }
 
-    /// Draws a template, the settings that the tasks of one submit share. The draw is *steered*: it
-    /// is repeated until it suits the product features on which the test focuses.
+    /// Draws a template. The draw is steered.
     fn draw_steered_template(
         &self,
         rng: &mut Rng,

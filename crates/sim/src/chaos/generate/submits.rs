@@ -1,6 +1,5 @@
-//! Generates random submits (batches of tasks) for chaos tests. A submit has a *template* with the
-//! settings common to its tasks. Each task has a *body* with its own settings, and a simulated
-//! *program* (`ChaosTask`) that determines how it behaves.
+//! Generates random submits for chaos tests. Each task has a *body* with its own settings, and a
+//! simulated *program* (`ChaosTask`) that determines how it behaves.
 //!
 //! A test may *focus* on a pair of features, such as retries and cancellation. Some draws are then
 //! *steered*: they are repeated until the drawn value is likely to exercise these features.

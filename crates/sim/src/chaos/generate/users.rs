@@ -1,7 +1,7 @@
 //! Generates the simulated users of a chaos test and their scripts of timed actions.
 //!
-//! A test may focus on a pair of features. `focus.prefer(features, a, b)` returns `a` if one of
-//! `features` is in focus, and `b` otherwise. `Time` and `Span` values are in microseconds.
+//! `focus.prefer(features, a, b)` returns `a` if one of `features` is in focus, and `b` otherwise.
+//! `Time` and `Span` values are in microseconds.
 
 use muster_proto::certificates::PEOPLE;
 use muster_proto::rng::Rng;
@@ -132,8 +132,7 @@ impl TopologyBuilder {
         actions
     }
 
-    /// Draws a drain window (a period in which a host or site gets no tasks), or a request to
-    /// remove all windows.
+    /// Draws a drain window, or a request to remove all windows.
     fn draw_drain(&self, rng: &mut Rng, at: Time) -> Drains {
         let master = MasterId(0);
         if rng.permille(200) {

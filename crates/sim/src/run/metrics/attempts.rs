@@ -1,5 +1,4 @@
-//! Tracks each attempt of a simulation from its lease until the task's outcome or next attempt. A
-//! "run" is the part of an attempt that executes on a worker.
+//! Tracks each attempt of a simulation from its lease until the task's outcome or next attempt.
 //!
 //! Every finished attempt counts as either a success or a loss. The cause of a loss is noted when
 //! it is observed, for example when a worker is evicted. The loss is counted later, when the task
@@ -157,8 +156,8 @@ pub(super) struct AttemptMetrics {
     /// The sum of the squares of the same run times.
     pub run_time_squares: f64,
     pub run_times: Quantiles,
-    /// How long each step (hop) in the life of an attempt takes, for example from its lease to its
-    /// arrival at the worker.
+    /// How long each hop in the life of an attempt takes, for example from its lease to its arrival
+    /// at the worker.
     pub hop_latencies: HopLatencies,
     pub latest_outcome: Time,
     pub first_submit: Option<Time>,

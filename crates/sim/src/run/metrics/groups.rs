@@ -1,5 +1,4 @@
 //! Aggregates a simulation's results, losses and waiting times by master, category, pool and site.
-//! Here, a "run" is one execution of a task on a worker.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Resolves the predecessor and file names in a job list to a dependency graph. A task that reads a
 //! file depends on the task that writes it.
 //!
-//! Each row ("job") of the list is one task. A task's number is its row index, counted from 0.
+//! A task's number is its row index, counted from 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 

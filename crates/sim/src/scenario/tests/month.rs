@@ -1,8 +1,6 @@
 //! An independent discrete-event model of Folding@Work, a published month-long protein folding run.
 //! The model was used to calibrate the `folding-at-work` scenario. It has the scenario's workers
 //! and tasks, but none of Muster's scheduling code and no network.
-//!
-//! A pilot is a batch job that runs one worker.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};

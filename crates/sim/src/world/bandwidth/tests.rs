@@ -1,5 +1,4 @@
-//! Tests for how simulated transfers share bandwidth. A channel is one direction of a network link,
-//! with a bandwidth in bytes per second. A path is the set of channels that a transfer crosses.
+//! Tests for how simulated transfers share bandwidth.
 
 use muster_proto::rng::Rng;
 
