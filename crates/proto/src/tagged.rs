@@ -114,8 +114,7 @@ macro_rules! tagged_fields {
                         $(
                             let split = $codec::split($fixed);
                             let $fixed = split.$fixed;
-let $($joined) = $(split.$joined);
-let * = *;
+                            $(let $joined = split.$joined;)*
                         )?
                     )*
                     let mut value = $name {
