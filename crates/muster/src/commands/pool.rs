@@ -4,10 +4,10 @@
 //! runs the pools.
 
 mod add;
-mod commands;
 mod ec2;
 mod list;
 mod log;
+mod other_system;
 
 use std::path::PathBuf;
 

@@ -49,12 +49,14 @@ fn helps_of(command: &Command) -> Vec<Help> {
     let mut plain = command.clone().mut_args(|arg| arg.hide_env_values(true));
     let text = plain.render_long_help().to_string();
     let lines = Vec::from_iter(text.lines().map(str::trim_end));
-    let continues =
-        |line: &str| line.is_empty() || line.starts_with(' ') && option_name(line).is_none();
-    let blocks = lines.chunk_by(|_, next| continues(next));
+    let begins_block = |previous: &str, line: &str| {
+        option_name(line).is_some() || previous.is_empty() && !line.starts_with(' ')
+    };
+    let blocks = lines.chunk_by(|previous, line| !begins_block(previous, line));
+    let blocks = blocks.map(|lines| lines.join("\n").trim_end().to_owned());
     let help = Help {
         command: command.get_bin_name().unwrap_or_default().to_owned(),
-        blocks: blocks.map(|lines| lines.join("\n").trim_end().to_owned()).collect(),
+        blocks: blocks.filter(|block| option_name(block) != Some("--help")).collect(),
     };
     let subcommands = (command.get_subcommands())
         .filter(|subcommand| !subcommand.is_hide_set() && subcommand.get_name() != "help");
@@ -81,13 +83,13 @@ fn page(helps: &[Help], shared: &Owners<'_>) -> String {
         });
         let text = Vec::from_iter(kept.map(|(block, _)| *block));
         let names = moved.into_iter().filter_map(option_name).map(|name| format!("`{name}`"));
-        format!(
-            "{} {}\n\n```text\n{}\n```\n\n[Shared options](README.md#shared-options): {}\n",
-            if index == 0 { "#" } else { "##" },
-            help.command,
-            join_blocks(&text),
-            Vec::from_iter(names).join(", ")
-        )
+        let names = Vec::from_iter(names).join(", ");
+        let level = if index == 0 { "#" } else { "##" };
+        let section = format!("{level} {}\n\n```text\n{}\n```\n", help.command, join_blocks(&text));
+        if names.is_empty() {
+            return section;
+        }
+        format!("{section}\n[Shared options](README.md#shared-options): {names}\n")
     };
     Vec::from_iter(helps.iter().enumerate().map(section)).join("\n")
 }

@@ -12,8 +12,8 @@ use muster_pool::{BatchSystem, Definition};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::quantity::counted;
 
-use super::commands::CommandArgs;
 use super::ec2::Ec2Args;
+use super::other_system::CommandArgs;
 use super::{SiteArgs, note_missing_foreman};
 use crate::args::PoolOptions;
 use crate::args::values::parse_name;
