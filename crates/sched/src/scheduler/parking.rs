@@ -43,11 +43,6 @@ impl Scheduler {
         }
     }
 
-    /// Returns the number of classes that have queued tasks and are not parked.
-    pub fn open_class_count(&self) -> usize {
-        self.order.open().len()
-    }
-
     /// Returns whether a child is eligible for a class, ignoring the rules that depend on the
     /// current time.
     fn fits(&self, class: u32, child: &Child) -> bool {
