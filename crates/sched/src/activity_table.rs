@@ -1,5 +1,4 @@
-//! Tracks what each child (a connected worker or foreman) reports that it is running, for status
-//! output and worker lists.
+//! Tracks what each child reports that it is running, for status output and worker lists.
 //!
 //! Leases do not show how many tasks are running, because a child holds more tasks than it runs.
 //! Leases serve as an estimate only for children on an earlier release, which send no reports.

@@ -1,5 +1,5 @@
-//! Fetches a result's output files from a child (worker or foreman). The parent acknowledges the
-//! result only once it has all of them.
+//! Fetches a result's output files from a child. The parent acknowledges the result only once it
+//! has all of them.
 //!
 //! A full disk must not cause a deadlock (guarantee X11). Suppose that the disk has space for two
 //! files, and two results have each fetched one of their two files: neither can complete. So one

@@ -1,7 +1,6 @@
-//! Sends leased tasks to a child (worker or foreman), split into frames.
+//! Sends leased tasks to a child, split into frames.
 //!
-//! Each task refers to a template, which holds the settings that many tasks share. A template is
-//! sent once per link, before the first task that uses it.
+//! A template is sent once per link, before the first task that uses it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Tracks the children (workers and foremen) of a master or foreman, and their links.
+//! Tracks the children of a master or foreman, and their links.
 //!
 //! A child keeps its [`ChildId`] while its links come and go. When it disconnects, it keeps its
 //! leases for a grace period. When it reconnects, it sends an *inventory* of the tasks that it
@@ -75,7 +75,7 @@ enum LinkState {
     },
     Connected {
         link: LinkId,
-        /// The templates (settings that many tasks share) that were already sent over this link.
+        /// The templates that were already sent over this link.
         templates: BTreeSet<(MasterId, TemplateId)>,
         /// The template that was looked up last, cached because the next lookup is usually the
         /// same.

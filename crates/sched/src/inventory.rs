@@ -1,5 +1,5 @@
-//! Inventories. After each reconnect, a child (worker or foreman) sends its parent an inventory
-//! that lists the task attempts it holds.
+//! Inventories. After each reconnect, a child sends its parent an inventory that lists the task
+//! attempts it holds.
 //!
 //! Frames may be lost with a link, and individual leases are not journaled. On each new link, a
 //! child therefore sends its unacknowledged results ([`send_results`]), and then its inventory

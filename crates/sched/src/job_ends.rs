@@ -3,9 +3,8 @@
 //! batch job (guarantee S2).
 //!
 //! A worker reports its job's time limit in advance. If it leaves at that time, the end was
-//! *foreseen* and the cause is obvious. Otherwise the cause comes from the worker's pool, which is
-//! the component that submitted the batch job. The pool asks the batch system, and reports the
-//! cause seconds or minutes later.
+//! *foreseen* and the cause is obvious. Otherwise the cause comes from the worker's pool. The pool
+//! asks the batch system, and reports the cause seconds or minutes later.
 
 use std::collections::{BTreeMap, VecDeque};
 

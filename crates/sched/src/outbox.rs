@@ -111,8 +111,7 @@ impl Outbox {
         attempts.push((attempt.key.task, attempt.attempt_no));
     }
 
-    /// Tells a child that it can forget a template (settings shared by many tasks), because no task
-    /// refers to it any more.
+    /// Tells a child that it can forget a template, because no task refers to it any more.
     pub fn retire_template(&mut self, link: LinkId, master: MasterId, template: TemplateId) {
         self.retired_templates.entry((link, master)).or_default().push(template);
     }

@@ -1,5 +1,4 @@
-//! Counts the workers below a master or foreman by site and pool. A pool is a named group of
-//! workers that are started as batch jobs or over ssh.
+//! Counts the workers below a master or foreman by site and pool.
 
 use std::collections::BTreeMap;
 

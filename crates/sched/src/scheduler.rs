@@ -1,8 +1,6 @@
-//! The scheduler, which decides which ready task goes to which child (a worker or foreman).
+//! The scheduler, which decides which ready task goes to which child.
 //!
-//! Tasks with equal requirements form a **class** and wait in one queue. A **category** is the name
-//! under which run times are recorded, and several classes may share one. A bare `u32` for a task,
-//! class or child is an index into the corresponding table.
+//! A bare `u32` for a task, class or child is an index into the corresponding table.
 //!
 //! A task enters through [`Scheduler::enqueue`] or [`Scheduler::adopt`], and leaves through
 //! [`Scheduler::complete`], [`Scheduler::remove`] or `forget`. To retry a task, the caller removes
@@ -18,8 +16,7 @@
 //! the children that `eligibility` allows. If the first task of a class fits nowhere, later classes
 //! may overtake it, except on the workers that are reserved for it (see `reservation`).
 //!
-//! A child's offer lists its workers by shape (cores, memory, disk and GPUs). A task fits the child
-//! only if the task's request fits one of those shapes.
+//! A task fits a child only if the task's request fits one of the shapes that the child offers.
 //!
 //! The free slots of all children are filled first. Children then prefetch tasks, so that they are
 //! not idle for a round trip. Prefetching follows these rules:
@@ -27,7 +24,7 @@
 //! - Nothing is prefetched until run times have been measured.
 //! - A child prefetches at most `limits::PREFETCH_MAX` of work, and at most an even share of the
 //!   queue.
-//! - A site (a foreman with its workers) gets extra tasks to cover its overhead, such as staging.
+//! - A site gets extra tasks to cover its overhead, such as staging.
 //! - If class A waits for a slot, the classes after A are not prefetched on any child that could
 //!   run A.
 //!
@@ -158,8 +155,7 @@ pub struct Scheduler {
     /// The tasks that temporarily avoid a child, ordered by the time at which the avoidance ends.
     avoiding: VecDeque<(Time, TaskKey)>,
     counts: Counts,
-    /// The unfinished tasks that were aborted as stragglers, that is, for running much longer than
-    /// similar tasks.
+    /// The unfinished tasks that were aborted as stragglers.
     straggler_aborts: BTreeMap<TaskKey, Aborts>,
     /// The child that each interrupted task prefers or avoids for its next lease.
     affinities: BTreeMap<TaskKey, Affinity>,
@@ -167,7 +163,7 @@ pub struct Scheduler {
     too_small_disks: BTreeMap<TaskKey, Vec<ChildId>>,
     limits: Limits,
     project_resources: ProjectResources,
-    /// The tasks with a speculative run: a second copy that races a slow attempt.
+    /// The tasks with a speculative run.
     speculated_tasks: BTreeSet<TaskKey>,
     /// Classes with running attempts that may become stragglers.
     watched_classes: BTreeSet<u32>,
@@ -328,8 +324,7 @@ impl Scheduler {
         }
     }
 
-    /// Returns a task's template (the command and settings that it shares with other tasks), if its
-    /// class holds only tasks of that template.
+    /// Returns a task's template, if its class holds only tasks of that template.
     pub fn template_of(&self, key: TaskKey) -> Option<TemplateId> {
         let task = self.tasks.find(key)?;
         self.classes.get(self.tasks.get(task).class).spec.template

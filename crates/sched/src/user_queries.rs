@@ -25,7 +25,7 @@ use crate::outbox::send_now;
 /// counted.
 const NAMED_MAX: usize = 4;
 
-/// The user queries that are waiting for replies from children (workers or foremen).
+/// The user queries that are waiting for replies from children.
 ///
 /// A `FanOut<T>` tracks queries that were sent to several foremen, and collects the replies as a
 /// list of rows of type `T`.

@@ -1,4 +1,4 @@
-//! Limits how long a task avoids a child (worker or foreman).
+//! Limits how long a task avoids a child.
 //!
 //! A task that was lost or failed on a child prefers a different child. A foreman is avoided only
 //! briefly, because its site has other workers. Without this limit, the task could keep waiting

@@ -1,8 +1,8 @@
-//! Keeps a task off a child (worker or foreman) whose release lacks a capability that the task needs,
-//! whose workers lack its features, or that the task's `--exclude` list names.
+//! Keeps a task off a child whose release lacks a capability that the task needs, whose workers
+//! lack its features, or that the task's `--exclude` list names.
 //!
-//! A class is a group of tasks with equal requirements. Each child's `excluded` set holds the
-//! classes that the child must not run. A `u32` for a child or class is its table index.
+//! Each child's `excluded` set holds the classes that the child must not run. A `u32` for a child
+//! or class is its table index.
 
 use muster_proto::Capabilities;
 use muster_proto::limits::SHAPES_MAX;

@@ -1,7 +1,7 @@
 //! Checks the scheduler's invariants, for tests and the simulator.
 //!
-//! A class is a queue of tasks with equal requirements. It is parked while no child can run it. A
-//! watched attempt is one that is monitored as a possible straggler.
+//! A class is parked while no child can run it. A watched attempt is one that is monitored as a
+//! possible straggler.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,6 @@
-//! The scheduler's model of one child (worker or foreman) and of the tasks leased to it.
+//! The scheduler's model of one child and of the tasks leased to it.
 //!
-//! A child offers *shapes*: the cores, memory, disk and GPUs of each of its workers. Tasks with
-//! equal requirements form a *class*, identified by a `u32`. For example, a child with one 8-core
-//! shape has four *slots* for a class of 2-core tasks.
+//! For example, a child with one 8-core shape has four slots for a class of 2-core tasks.
 //!
 //! If that child holds six leases of the class, four count as **running**. The other two are
 //! **prefetched**: they wait at the child, which saves a round trip whenever a task finishes.
@@ -173,8 +171,7 @@ pub(super) struct Child {
     total: ResourceSum,
     /// The resources that the running leases occupy.
     used: Occupancy,
-    /// The kinds of workers that have counted resources (named quantities, such as licences), each
-    /// with its number of workers.
+    /// The kinds of workers that have counted resources, each with its number of workers.
     pub counted_workers: Vec<(CountedWorker, u32)>,
     /// The total counted resources of `counted_workers`.
     counted_total: Counted,

@@ -1,9 +1,8 @@
-//! The scheduler's table of children (workers and foremen). A child's number is its index in the
-//! table.
+//! The scheduler's table of children. A child's number is its index in the table.
 //!
-//! Each class (a queue of tasks with equal requirements) searches the children for a free slot. To
-//! avoid scanning all children every time, the table keeps a log of the children that changed. A
-//! class reads only the entries that were added since its previous search.
+//! Each class searches the children for a free slot. To avoid scanning all children every time, the
+//! table keeps a log of the children that changed. A class reads only the entries that were added
+//! since its previous search.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::num::NonZeroU32;

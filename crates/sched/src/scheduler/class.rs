@@ -1,5 +1,4 @@
-//! Groups tasks with equal requirements into classes. The tasks of a class wait in one queue until
-//! they are leased to a child (a worker or foreman).
+//! Groups tasks into classes, each with its own queue.
 //!
 //! For fair scheduling, a class's resource usage is added to two records called shares: one for its
 //! project and one for its submitter.
@@ -42,7 +41,7 @@ pub struct ClassSpec {
     pub submitter: String,
     /// The scheduling options, such as priority and time limit.
     pub policy: Policy,
-    /// The name under which run times are recorded. Several classes may share a category.
+    /// The name under which run times are recorded.
     pub category: String,
     /// Identifies the user's directory for `--in-place` tasks, which not every child can access.
     /// Empty for tasks that run in sandboxes.
@@ -52,8 +51,8 @@ pub struct ClassSpec {
     /// For function-call tasks, a hash of the server program, which not every worker can run. 0 for
     /// other tasks.
     pub server: u64,
-    /// Whether a straggler (an unusually slow attempt) keeps running instead of being aborted. A
-    /// second copy, the speculative run, then starts on another child.
+    /// Whether a straggler keeps running instead of being aborted. A speculative copy then starts
+    /// on another child.
     pub has_speculation: bool,
     /// Whether a speculative run needs the master's permission, because the master enforces a
     /// concurrency limit or a start interval for these tasks.
@@ -65,8 +64,7 @@ pub struct ClassSpec {
     /// The tasks that share `leased_max` and `start_interval`. Without a group, neither limit
     /// applies.
     pub group: Option<LimitGroup>,
-    /// Set if the class holds only the tasks of one template. A template is the command and
-    /// settings that many tasks share.
+    /// Set if the class holds only the tasks of one template.
     pub template: Option<TemplateId>,
     /// The capabilities that a child's release must have.
     pub needs: Capabilities,
@@ -143,7 +141,7 @@ pub(super) struct Class {
     pub needs: Capabilities,
     /// The index of `spec.category` in the scheduler's run time table.
     pub category: u32,
-    /// The id of this class's step, a group of classes of similar size (see the `ladder` module).
+    /// The id of this class's step (see the `ladder` module).
     pub step: u32,
     /// The index of the project's share in `ClassTable::projects`.
     pub project_share: u32,

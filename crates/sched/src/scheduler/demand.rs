@@ -1,9 +1,7 @@
-//! Summarises the waiting tasks (the demand) for the pools, which start suitable workers as batch
-//! jobs or over ssh.
+//! Summarises the waiting tasks (the demand) for the pools, which start suitable workers.
 //!
-//! A class is a queue of tasks with equal requirements. A "step" is a group of classes that differ
-//! only slightly in size, for example in the memory that they request. The demand has at most
-//! `SHAPES_MAX` entries, so if there are many classes, several classes of a step share one entry.
+//! The demand has at most `SHAPES_MAX` entries, so if there are many classes, several classes of a
+//! step share one entry.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

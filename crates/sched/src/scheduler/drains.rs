@@ -3,8 +3,6 @@
 //!
 //! Before a drain, a task starts only if it is expected to finish in time. The estimate is the
 //! task's time limit or, if it has none, twice the recent run time of similar tasks.
-//!
-//! A child is a worker or foreman, and a class is a queue of tasks with equal requirements.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

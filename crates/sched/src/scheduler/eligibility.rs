@@ -1,5 +1,4 @@
-//! Decides whether a task, or a class of tasks with equal requirements, may run on a child (worker
-//! or foreman), and if not, why.
+//! Decides whether a task or a class may run on a child, and if not, why.
 //!
 //! All parts of the scheduler use these checks, so that they agree with each other. Eligibility
 //! does not depend on load: an eligible child may still have to finish other tasks first.

@@ -1,17 +1,13 @@
-//! Estimates a task's turnaround at each site: the time from its lease to its delivered result. The
-//! estimates keep a slow site from holding up work that other sites could do (guarantee S4 in
-//! `docs/reference/guarantees.md`).
+//! Estimates a task's turnaround at each site. The estimates keep a slow site from holding up work
+//! that other sites could do (guarantee S4 in `docs/reference/guarantees.md`).
 //!
 //! ```text
 //! lease ──download──> task starts ──run──> task ends ──upload──> result delivered
 //! ```
 //!
 //! The download and the upload depend on the site's network link, and the run on its CPUs. All
-//! children (workers and foremen) at a site share these measurements. The `slow_sites` module uses
-//! the estimates to decide where a task goes, and `overdue` to decide when to take the task back.
-//!
-//! Callers ask about a *class*, a queue of tasks with equal requirements. Run times are recorded
-//! per *category* (by default, the program's name), which may cover several classes.
+//! children at a site share these measurements. The `slow_sites` module uses the estimates to
+//! decide where a task goes, and `overdue` to decide when to take the task back.
 //!
 //! CPU speeds are compared on a logarithmic scale. A site that takes four times as long as a fast
 //! site has a *slowdown* of `2 * DOUBLING`, and a site that is not slower has a slowdown of 0.

@@ -1,7 +1,7 @@
-//! Read-only queries about the scheduler's queues and its children (workers and foremen).
+//! Read-only queries about the scheduler's queues and its children.
 //!
-//! The main query, `explain_wait`, tells `muster explain` why a task waits. Tasks with equal
-//! requirements form a *class* and share a queue, so most reasons apply to a whole class.
+//! The main query, `explain_wait`, tells `muster explain` why a task waits. Most reasons apply to a
+//! whole class.
 
 use std::collections::BTreeMap;
 
@@ -20,13 +20,12 @@ use super::task_table::SchedulingState;
 pub enum WaitReason {
     /// No child can be given work.
     NoChild,
-    /// The task's request fits no worker's *shape*: its cores, memory, disk and GPUs.
+    /// The task's request fits no worker's shape.
     NothingFits {
         /// The shape that lacks the fewest kinds of resource. Ties go to the largest shape.
         nearest: Option<Resources>,
     },
-    /// No child that is large enough has the *counted resources* that the task needs. These are
-    /// named quantities, such as licences.
+    /// No child that is large enough has the counted resources that the task needs.
     NoCountedResources,
     /// The project has less of a counted resource than the task needs.
     ProjectHasTooFew,

@@ -104,11 +104,10 @@ pub(super) struct SiteReport {
     pub is_new: bool,
     /// The reported shapes, minus the tasks in `leased_since_report`.
     free: FreeShapes,
-    /// The number of leases begun since the report, by class (tasks with equal requirements).
+    /// The number of leases begun since the report, by class.
     leased_since_report: SmallMap<u32, u32>,
-    /// Classes that differ only slightly in size form a *size step*. These are the `(master, size
-    /// step)` pairs whose tasks cannot use the free shapes, for example because the tasks need a
-    /// feature that the free workers lack.
+    /// The steps of each master whose tasks cannot use the free shapes, for example because the
+    /// tasks need a feature that the free workers lack.
     unfit_steps: BTreeSet<(MasterId, u32)>,
 }
 

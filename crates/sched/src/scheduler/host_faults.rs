@@ -5,8 +5,8 @@
 //! that host could fail the whole queue.
 //!
 //! A task that fails immediately is therefore *moved* (retried elsewhere) if another host may do
-//! better. A host that keeps failing is briefly *excluded* from the task's class, that is, from all
-//! tasks with equal requirements. What happens to the moved task then shows who was at fault:
+//! better. A host that keeps failing is briefly *excluded* from the task's class. What happens to
+//! the moved task then shows who was at fault:
 //!
 //! - If the task succeeds, the host's fault is *proven*, and the exclusion becomes long.
 //! - If the task also fails on a *good* host, an unproven exclusion is lifted. A host is good if a
@@ -14,8 +14,8 @@
 //!
 //! An exclusion also ends when its time is up, or when a task of the class works on the host.
 //!
-//! Evidence is kept for each pair of a class and a child (worker or foreman). A master treats a
-//! foreman's whole site as one host.
+//! Evidence is kept for each pair of a class and a child. A master treats a foreman's whole site as
+//! one host.
 //!
 //! If the tasks fail on all hosts, no host is excluded and the failures are accepted. A broken
 //! command therefore fails as quickly as on a single host.

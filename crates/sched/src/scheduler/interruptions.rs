@@ -1,6 +1,6 @@
 //! Affinities: where an interrupted task should or should not run next. The next attempt prefers
-//! the child (worker or foreman) that has the task's checkpoint, or avoids the child if the task
-//! was aborted there for being too slow.
+//! the child that has the task's checkpoint, or avoids the child if the task was aborted there for
+//! being too slow.
 
 use std::collections::BTreeMap;
 
@@ -68,8 +68,7 @@ impl Scheduler {
     }
 
     /// Returns the tasks that a child is assumed to be running. The scheduler only counts how many
-    /// tasks of each class (queue) are running, so it assumes that the oldest leases are the
-    /// running ones.
+    /// tasks of each class are running, so it assumes that the oldest leases are the running ones.
     pub fn running_at(&self, child: ChildId) -> Vec<TaskKey> {
         let child = self.children.find(child).map(|number| self.children.get(number));
         let running = child.into_iter().flat_map(|child| self.running_leases(child));

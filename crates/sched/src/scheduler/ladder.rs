@@ -1,7 +1,7 @@
 //! The ladder: an index that finds the classes that fit some free resources.
 //!
-//! A class is a queue of tasks with equal requirements. 100,000 tasks with different memory
-//! requests form 100,000 classes, which are too many to scan for each placement.
+//! 100,000 tasks with different memory requests form 100,000 classes, which are too many to scan
+//! for each placement.
 //!
 //! The ladder therefore groups classes into a few **steps**. The classes of a step differ only in
 //! their size, and their sizes round to the same value (see `muster_proto::sizes`). A step is

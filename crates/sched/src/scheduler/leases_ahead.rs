@@ -1,8 +1,6 @@
 //! Queries that help a master decide whether to lease a task ahead, that is, to send the task to a
 //! site before its dependencies have finished. The scheduler itself does not track these leases,
 //! because they occupy no slot.
-//!
-//! A child is a worker or foreman. A class is a queue of tasks with equal requirements.
 
 use muster_proto::task::Algorithm;
 use muster_proto::{Capabilities, TaskKey};

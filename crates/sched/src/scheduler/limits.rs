@@ -1,12 +1,11 @@
 //! Enforces the limits that a group of tasks shares: the number of concurrent attempts (`--jobs`),
 //! and the interval between starts (`--delay`).
 //!
-//! The scheduler queues tasks with equal requirements together, as a *class*. Classes that share
-//! their limits form a [`LimitGroup`]. Each attempt goes through these steps, including retries and
-//! speculative copies (second runs of slow tasks):
+//! Classes that share their limits form a [`LimitGroup`]. Each attempt goes through these steps,
+//! including retries and speculative copies:
 //!
 //! 1. `blocking_limit` checks whether the group may have another attempt now.
-//! 2. `count_attempt` is called when the task is leased to a child (a worker or foreman).
+//! 2. `count_attempt` is called when the task is leased to a child.
 //! 3. `count_start` is called when the child reports that the task has started. The interval is
 //!    measured from here, because a leased task may first wait for its files or for a slot.
 //! 4. `count_end` is called when the lease ends.

@@ -1,7 +1,4 @@
-//! Adds, pauses and removes children (workers and foremen), and records their cached files and
-//! offers.
-//!
-//! An offer lists a child's workers by shape, that is, by cores, memory, disk and GPUs.
+//! Adds, pauses and removes children, and records their cached files and offers.
 
 use muster_proto::counted::CountedWorker;
 use muster_proto::task::FileRef;
@@ -53,8 +50,7 @@ impl Scheduler {
         }
     }
 
-    /// Sets which of a child's workers have counted resources, such as licences. Takes effect with
-    /// its next offer.
+    /// Sets which of a child's workers have counted resources. Takes effect with its next offer.
     pub fn set_counted_workers(&mut self, child: ChildId, workers: &[(CountedWorker, u32)]) {
         if let Some(number) = self.children.find(child) {
             self.children.get_mut(number).counted_workers = workers.to_vec();

@@ -1,8 +1,8 @@
 //! Keeps a slow site from holding up the work (guarantee S4).
 //!
-//! A task that is leased to a child (worker or foreman) is *overdue* if another site would finish
-//! it much sooner. For example, its inputs need another hour over a slow link, while another site
-//! already has them. What happens depends on how far the task has got:
+//! A task that is leased to a child is *overdue* if another site would finish it much sooner. For
+//! example, its inputs need another hour over a slow link, while another site already has them.
+//! What happens depends on how far the task has got:
 //!
 //! - If it is still downloading its inputs (a `Fetch`), it is *recalled* once a better site has a
 //!   free slot: the child is asked to give it back. Until then, the worker pools of other sites may

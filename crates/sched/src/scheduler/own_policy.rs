@@ -1,5 +1,5 @@
-//! A hook for custom placement policies, so that experiments can change which child (worker or
-//! foreman) gets a task without changing the wire protocol.
+//! A hook for custom placement policies, so that experiments can change which child gets a task
+//! without changing the wire protocol.
 
 use std::fmt::Debug;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
 //! Sets aside (parks) the classes that no child can run, so that placement spends no time on them.
-//! A class is a queue of tasks with equal requirements, and a child is a worker or foreman.
 //!
 //! A parked class is reconsidered only when a child joins, or changes what it offers or refuses.
 

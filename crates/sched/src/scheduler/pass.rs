@@ -1,8 +1,8 @@
-//! The scheduling pass, which places waiting tasks on children (workers and foremen).
+//! The scheduling pass, which places waiting tasks on children.
 //!
-//! Tasks with equal requirements wait in one queue, called a **class**. A pass first serves the
-//! classes whose **supply** of workers is scarce, such as GPU tasks, and then all other classes.
-//! In both rounds, each submitter's next class (its **head**) competes for a turn by fair share.
+//! A pass first serves the classes whose **supply** of workers is scarce, such as GPU tasks, and
+//! then all other classes. In both rounds, each submitter's next class (its **head**) competes for
+//! a turn by fair share.
 //!
 //! A class that finds no slot is **blocked**, and later classes are kept off the workers that it
 //! needs. For example, one-core tasks must not keep taking the cores that an earlier eight-core
@@ -12,8 +12,8 @@
 //! **misses**: visits to a class that cannot place its next task. After [`BLOCKED_MAX`] misses, it
 //! visits only classes that fit some free resources.
 //!
-//! The pass finds those classes in the `ladder`, an index that groups classes of similar size into
-//! **steps**. Its cost therefore grows with the number of steps, not with the number of classes.
+//! The pass finds those classes in the `ladder`. Its cost therefore grows with the number of steps,
+//! not with the number of classes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};

@@ -1,12 +1,11 @@
-//! Placement: chooses the next task, and the child (worker or foreman) that it goes to.
+//! Placement: chooses the next task, and the child that it goes to.
 //!
 //! One call of [`Scheduler::place`] goes through these steps:
 //!
-//! 1. `pass` picks the next class, which is a queue of tasks with equal requirements (see
-//!    `service_order`).
+//! 1. `pass` picks the next class (see `service_order`).
 //! 2. `serve_class` checks its limits, and takes tasks from the head of its queue.
 //! 3. `choose_child` collects the children with a free slot or, failing that, the children that may
-//!    prefetch the task (hold it until a slot is free). The class's placement algorithm picks one.
+//!    prefetch the task. The class's placement algorithm picks one.
 //! 4. A class that finds no child is blocked. To keep later classes from overtaking it, they may
 //!    not prefetch on the children that could run it. If the blocked class's tasks need several
 //!    slots, `reservation` reserves a worker. If no child could ever run them, `parking` sets the

@@ -1,9 +1,9 @@
 //! Project-wide counted resources, such as licences. A task occupies them while it is leased,
 //! wherever it runs.
 //!
-//! Small requests must not starve large ones. A scheduling pass visits the classes (queues of tasks
-//! with equal requirements) in order. If one class needs 4 licences and only 3 are free, licences
-//! are withheld from all later classes in that pass.
+//! Small requests must not starve large ones. A scheduling pass visits the classes in order. If one
+//! class needs 4 licences and only 3 are free, licences are withheld from all later classes in that
+//! pass.
 
 use muster_proto::counted::Counted;
 

@@ -1,5 +1,5 @@
-//! Quarantine: exponential back-off for a child (worker or foreman) on which every task fails. This
-//! module also finds stranded tasks, which no remaining child can run.
+//! Quarantine: exponential back-off for a child on which every task fails. This module also finds
+//! stranded tasks, which no remaining child can run.
 //!
 //! One host fault, such as a full disk, is enough to quarantine a worker. One task failure is not,
 //! because the task itself may be broken. It takes a streak of failures that is very unlikely given
@@ -81,7 +81,7 @@ pub(super) struct Health {
     streak: FailureStreak,
 }
 
-/// A child's consecutive failures in one category (a group of similar tasks).
+/// A child's consecutive failures in one category.
 #[derive(Clone, Copy, Debug, Default)]
 struct FailureStreak {
     category: u32,
@@ -237,8 +237,8 @@ impl Scheduler {
         stranded
     }
 
-    /// Returns the loss to report if the tasks of a class (queue) are stranded, or `None` if some
-    /// child may still run them.
+    /// Returns the loss to report if the tasks of a class are stranded, or `None` if some child may
+    /// still run them.
     fn stranded_loss(&self, class: u32) -> Option<Loss> {
         let mut loss = Loss::Evicted;
         for child in self.children.iter() {

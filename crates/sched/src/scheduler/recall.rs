@@ -1,10 +1,10 @@
-//! Finds tasks to take back (recall) from one child, a worker or foreman, because another child
-//! could start them. This keeps tasks from waiting while a suitable slot is free (guarantee S1).
+//! Finds tasks to take back (recall) from one child because another child could start them. This
+//! keeps tasks from waiting while a suitable slot is free (guarantee S1).
 //!
-//! For example, a task was *prefetched*: sent in advance to a busy worker, the *holder*, where it
-//! waits for a slot. If another child, the *target*, now has the free resources to start it, the
-//! task is recalled. A recall is only a request, and the holder returns only unstarted tasks.
-//! Targets are searched by *class*, which is a queue of tasks with equal requirements.
+//! For example, a task was prefetched by a busy worker, the *holder*, where it waits for a slot. If
+//! another child, the *target*, now has the free resources to start it, the task is recalled. A
+//! recall is only a request, and the holder returns only unstarted tasks. Targets are searched by
+//! class.
 //!
 //! A parent can tell from its own counts whether tasks are waiting at a worker. It cannot tell for
 //! a foreman, whose site also serves other masters. A foreman therefore reports its *backlog*: the

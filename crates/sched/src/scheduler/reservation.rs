@@ -5,10 +5,9 @@
 //! reservation, further narrow tasks would take each core that becomes free, and the wide task
 //! would never start.
 //!
-//! Tasks with equal requirements wait in one queue, called a class. A class that finds no slot is
-//! *blocked*. It reserves a worker only when a lower-ranked task is about to start there, so the
-//! scheduler spends no time on full workers. The class may reserve one worker for each of its
-//! tasks that would be overtaken.
+//! A class that finds no slot is *blocked*. It reserves a worker only when a lower-ranked task is
+//! about to start there, so the scheduler spends no time on full workers. The class may reserve one
+//! worker for each of its tasks that would be overtaken.
 //!
 //! The class prefers the workers with the earliest *opening*, the predicted time at which enough
 //! resources are free. In the gap until then, a lower-ranked task may still start on a reserved
@@ -54,9 +53,8 @@ struct Opening {
 }
 
 impl Reservations {
-    /// Records that a task of `class` is leased to `child` (a worker or foreman). The class now
-    /// needs one reservation less. Any reservation of the child ends too, because its predicted
-    /// opening is out of date.
+    /// Records that a task of `class` is leased to `child`. The class now needs one reservation
+    /// less. Any reservation of the child ends too, because its predicted opening is out of date.
     pub fn note_lease(&mut self, class: u32, child: u32) {
         if self.by_worker.is_empty() {
             return;

@@ -1,9 +1,8 @@
-//! Adjusts a master's scheduling order for reserves. A reserve is a set of waiting tasks that a
-//! site may start while its master is unreachable (guarantee F8). It is unrelated to the worker
-//! reservations in `reservation`.
+//! Adjusts a master's scheduling order for reserves (guarantee F8). A reserve is unrelated to the
+//! worker reservations in `reservation`.
 //!
-//! A task in a reserve stays in the queue of its class (tasks with equal requirements), and may be
-//! leased to any worker or foreman. Only the order changes:
+//! A task in a reserve stays in the queue of its class, and may be leased to any worker or foreman.
+//! Only the order changes:
 //!
 //! - A site prefers tasks from its own reserve, because it already has their inputs. It may skip
 //!   ahead by up to one round: as many tasks as all workers can run at once.
@@ -50,8 +49,6 @@ pub(super) struct ReservedTasks {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct StagedTask {
     child: ChildId,
-    /// The number of the task's step. A step is a group of classes with the same submitter, the
-    /// same priority and similar resource requests (see `ladder`).
     step: u32,
     position: u64,
     task: u32,

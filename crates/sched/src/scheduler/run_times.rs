@@ -1,8 +1,4 @@
-//! Run time statistics for each category: a named kind of task, whose runs are expected to take
-//! similar times.
-//!
-//! The scheduler queues tasks in classes, one for each set of requirements. Several classes can
-//! belong to one category.
+//! Run time statistics for each category.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -14,15 +14,14 @@ use muster_proto::{Resources, TaskKey};
 
 use super::Scheduler;
 
-/// Whether few or many workers can run a class, which is a queue of tasks with equal requirements.
-/// `Scarce` classes are scheduled first.
+/// Whether few or many workers can run a class. `Scarce` classes are scheduled first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Supply {
     Scarce,
     Ample,
 }
 
-/// The number of workers with each shape (total resources), including workers below foremen.
+/// The number of workers with each shape, including workers below foremen.
 #[derive(Debug, Default)]
 pub(super) struct WorkerCensus {
     /// Disk space is zeroed in the keys, because it varies between otherwise equal workers.

@@ -1,5 +1,4 @@
-//! The scheduling order (guarantee S3), which decides which class gets the next slot. A class is a
-//! queue of tasks with equal requirements.
+//! The scheduling order (guarantee S3), which decides which class gets the next slot.
 //!
 //! 1. Projects share the workers by their weights.
 //! 2. Within a project, a higher priority goes first.
@@ -40,8 +39,6 @@ pub(super) struct Rank {
     /// The queue position of the class's first task.
     pub position: u64,
     pub class: u32,
-    /// The class's size group. A `Ladder` groups classes into steps by the size of their resource
-    /// requests.
     pub step: u32,
 }
 

@@ -27,9 +27,9 @@ use super::resource_sum::ResourceSum;
 use super::run_times::RunTimes;
 use super::{ChildId, ChildKind, Scheduler};
 
-/// The usage of all projects, or of all submitters. A holder exists while it has at least one class
-/// (a queue of tasks with equal requirements). Callers identify a holder by its key `K`, or by its
-/// number, which is its index in `holders`.
+/// The usage of all projects, or of all submitters. A holder exists while it has at least one
+/// class. Callers identify a holder by its key `K`, or by its number, which is its index in
+/// `holders`.
 #[derive(Debug, Default)]
 pub(super) struct Shares<K> {
     holders: Vec<Option<Share>>,

@@ -3,11 +3,8 @@
 //!
 //! A slow site helps with a long queue. Near the end of the queue, however, its tasks would finish
 //! after all others. For example, if the other sites will empty the queue in 10 minutes, a site
-//! that needs 30 minutes per task should not get another one. That site's children (workers or
-//! foremen) are then **held**: their slots stay unused until the decision is reviewed.
-//!
-//! A class is a queue of tasks with equal requirements. Run times are recorded per category, which
-//! may cover several classes. Turnaround is the time from a task's lease to its delivered result.
+//! that needs 30 minutes per task should not get another one. That site's children are then
+//! **held**: their slots stay unused until the decision is reviewed.
 
 use std::collections::BTreeMap;
 

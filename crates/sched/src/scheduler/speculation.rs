@@ -1,5 +1,5 @@
-//! Speculative execution: starts a copy of a slow task on another child (worker or foreman), and
-//! accepts the first result.
+//! Speculative execution: starts a copy of a slow task on another child, and accepts the first
+//! result.
 //!
 //! Internally, a speculative copy is a separate lease whose key is the task's key with the
 //! [`COPY_BIT`] bit set. Callers always use the original key. A `task: u32` is an index into the

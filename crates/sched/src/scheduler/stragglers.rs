@@ -1,13 +1,12 @@
-//! Finds stragglers: attempts that run much longer than other tasks of their category.
+//! Finds stragglers.
 //!
 //! For example, with `--fast-abort 3` and a mean run time of 10 s, the limit is 30 s. An attempt
-//! that exceeds the limit is aborted and retried on another child (worker or foreman). With
-//! speculation, it keeps running and a copy starts on the other child. If no other child is free,
-//! the attempt's limit doubles instead, but only twice while other tasks wait for its slot.
+//! that exceeds the limit is aborted and retried on another child. With speculation, it keeps
+//! running and a copy starts on the other child. If no other child is free, the attempt's limit
+//! doubles instead, but only twice while other tasks wait for its slot.
 //!
-//! Each class (a queue of tasks with equal requirements) lists its running attempts in `watched`,
-//! grouped by how often their limit has doubled. So only the oldest attempt of each group needs to
-//! be checked.
+//! Each class lists its running attempts in `watched`, grouped by how often their limit has
+//! doubled. So only the oldest attempt of each group needs to be checked.
 //!
 //! This module also combines all of the scheduler's timers in `deadline`.
 

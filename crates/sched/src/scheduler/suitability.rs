@@ -1,10 +1,8 @@
-//! Lets a child (worker or foreman) take a waiting task that suits it better than the task at the
-//! head of the queue.
+//! Lets a child take a waiting task that suits it better than the task at the head of the queue.
 //!
-//! Each queue holds one class: a set of tasks with equal requirements. The class's placement
-//! algorithm decides what "better" means. For example, with `CachedFiles`, a worker that has
-//! `b.dat` skips a head task that reads `a.dat`, and takes a later task that reads `b.dat`. The
-//! head can be skipped only a limited number of times, so that it does not starve.
+//! The class's placement algorithm decides what "better" means. For example, with `CachedFiles`, a
+//! worker that has `b.dat` skips a head task that reads `a.dat`, and takes a later task that reads
+//! `b.dat`. The head can be skipped only a limited number of times, so that it does not starve.
 
 use muster_proto::task::Algorithm;
 

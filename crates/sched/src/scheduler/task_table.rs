@@ -1,5 +1,5 @@
-//! Storage for the scheduler's tasks. Each task is on exactly one list: the queue of its class
-//! (tasks with equal requirements), or the leases of its child (worker or foreman).
+//! Storage for the scheduler's tasks. Each task is on exactly one list: the queue of its class, or
+//! the leases of its child.
 //!
 //! A million tasks are common, so they are stored densely in one vector, at 48 bytes each. A task's
 //! *number* in this file is its index in that vector, not its task id. The lists are intrusive, so

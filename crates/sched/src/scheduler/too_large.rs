@@ -1,5 +1,4 @@
-//! Retries a task elsewhere if its files do not fit on the disk of a child, that is, a worker or
-//! foreman (guarantee W4).
+//! Retries a task elsewhere if its files do not fit on the disk of a child (guarantee W4).
 //!
 //! The size of a task's files is not known until the task runs. If they do not fit, the task tries
 //! other children, each once and at most `DISKS_TRIED_MAX` in total. A child whose disk was too

@@ -65,10 +65,9 @@ struct World {
     learning: Learning,
     rng_state: u64,
     now: Time,
-    /// The classes (sets of tasks with equal requirements), each with one task's request.
+    /// The classes, each with one task's request.
     classes: Vec<(ClassId, Resources)>,
-    /// Each child's workers, as `(shape, number of workers)`. A shape is one worker's total
-    /// resources.
+    /// Each child's workers, as `(shape, number of workers)`.
     shapes: BTreeMap<ChildId, Vec<(Resources, u32)>>,
     /// The tasks that should be queued, each with its index in `classes`.
     ready: BTreeMap<TaskKey, usize>,
