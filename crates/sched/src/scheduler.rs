@@ -1,7 +1,5 @@
 //! The scheduler, which decides which ready task goes to which child.
 //!
-//! A bare `u32` for a task, class or child is an index into the corresponding table.
-//!
 //! A task enters through [`Scheduler::enqueue`] or [`Scheduler::adopt`], and leaves through
 //! [`Scheduler::complete`], [`Scheduler::remove`] or `forget`. To retry a task, the caller removes
 //! it and enqueues it again.
@@ -54,6 +52,7 @@ mod explain;
 mod file_groups;
 mod free_shapes;
 mod host_faults;
+mod indices;
 mod interruptions;
 mod ladder;
 mod leases_ahead;
@@ -107,6 +106,7 @@ use self::drains::Drains;
 use self::estimates::Estimates;
 use self::file_groups::FileGroups;
 use self::host_faults::HostFaults;
+use self::indices::{ChildIndex, TaskIndex};
 use self::interruptions::Affinity;
 use self::limits::Limits;
 use self::overdue::SearchTimer;
@@ -150,7 +150,7 @@ pub struct Scheduler {
     recalled: BTreeMap<TaskKey, Recalled>,
     drains: Drains,
     /// The classes that have an `--exclude` list.
-    classes_with_exclusions: BTreeSet<u32>,
+    classes_with_exclusions: BTreeSet<ClassId>,
     host_faults: HostFaults,
     /// The tasks that temporarily avoid a child, ordered by the time at which the avoidance ends.
     avoiding: VecDeque<(Time, TaskKey)>,
@@ -166,11 +166,11 @@ pub struct Scheduler {
     /// The tasks with a speculative run.
     speculated_tasks: BTreeSet<TaskKey>,
     /// Classes with running attempts that may become stragglers.
-    watched_classes: BTreeSet<u32>,
+    watched_classes: BTreeSet<ClassId>,
     /// The most recent time that the caller passed in.
     now: Time,
-    /// The quarantined children, as `(end of the quarantine, child index)`.
-    quarantined: BTreeSet<(Time, u32)>,
+    /// The quarantined children, each with the end of its quarantine.
+    quarantined: BTreeSet<(Time, ChildIndex)>,
     /// The total resources of all children.
     total_resources: ResourceSum,
     /// The number of leases that wait for a slot at their child.
@@ -246,23 +246,23 @@ impl Scheduler {
     /// outlive the class.
     pub fn acquire_class(&mut self, spec: ClassSpec) -> ClassId {
         let needs = spec.needs;
-        let number = self.classes.acquire(&spec).unwrap_or_else(|| {
+        let class_id = self.classes.acquire(&spec).unwrap_or_else(|| {
             let category = self.categories.acquire(&spec.category);
             let supply = self.census.supply_for(&spec.request.resources);
-            let number = self.classes.insert(spec, category, supply);
-            self.limits.add_class(number, &self.classes.get(number).spec);
-            self.apply_exclusions(number);
-            number
+            let class_id = self.classes.insert(spec, category, supply);
+            self.limits.add_class(class_id, &self.classes.get(class_id).spec);
+            self.apply_exclusions(class_id);
+            class_id
         });
-        self.add_needs(number, needs);
-        ClassId(number)
+        self.add_needs(class_id, needs);
+        class_id
     }
 
     /// Undoes one call of [`Scheduler::acquire_class`]. Once a class has no references and no
-    /// tasks, its number may be reused.
+    /// tasks, its id may be reused.
     pub fn release_class(&mut self, class: ClassId) {
-        self.classes.release(class.0);
-        self.remove_unused_class(class.0);
+        self.classes.release(class);
+        self.remove_unused_class(class);
     }
 
     /// Adds a task to the queue of its class, in task number order.
@@ -285,9 +285,9 @@ impl Scheduler {
         }
         let avoid = avoid
             .and_then(|child| self.children.find(child))
-            .map(|number| self.children.get(number).offer_period_id);
+            .map(|index| self.children.get(index).offer_period_id);
         let position = default_position(key);
-        let task = self.tasks.insert(key, class.0, SchedulingState::Ready { position, avoid });
+        let task = self.tasks.insert(key, class, SchedulingState::Ready { position, avoid });
         self.enter_queue(task);
     }
 
@@ -311,16 +311,16 @@ impl Scheduler {
         if from == to {
             return;
         }
-        let ranks = [from, to].map(|class| self.rank(class.0));
-        while self.classes.get(from.0).queue.length > 0 {
-            let task = self.classes.get(from.0).queue.first;
-            self.classes.get_mut(from.0).queue.remove(&mut self.tasks, task);
-            self.tasks.get_mut(task).class = to.0;
+        let ranks = [from, to].map(|class| self.rank(class));
+        while self.classes.get(from).queue.length > 0 {
+            let task = self.classes.get(from).queue.first;
+            self.classes.get_mut(from).queue.remove(&mut self.tasks, task);
+            self.tasks.get_mut(task).class = to;
             self.reserved.note_departure(task, self.tasks.get(task).key);
-            self.classes.get_mut(to.0).queue.insert(&mut self.tasks, task);
+            self.classes.get_mut(to).queue.insert(&mut self.tasks, task);
         }
         for (class, rank) in [from, to].into_iter().zip(ranks) {
-            self.update_rank(class.0, rank);
+            self.update_rank(class, rank);
         }
     }
 
@@ -336,23 +336,23 @@ impl Scheduler {
     /// # Panics
     /// Panics if the child is unknown or `class` has been released.
     pub fn adopt(&mut self, key: TaskKey, class: ClassId, child: ChildId) {
-        let child_number =
+        let child_index =
             self.children.find(child).expect("a child is added before it lists tasks");
         match self.tasks.find(key) {
             None => {
-                let state = SchedulingState::Leased { child: child_number, since: self.now };
-                let task = self.tasks.insert(key, class.0, state);
-                self.begin_lease(task, child_number);
+                let state = SchedulingState::Leased { child: child_index, since: self.now };
+                let task = self.tasks.insert(key, class, state);
+                self.begin_lease(task, child_index);
             }
             Some(task) => match self.tasks.get(task).state.child() {
-                Some(holder) if holder == child_number => {}
+                Some(holder) if holder == child_index => {}
                 Some(_) => {
                     self.end_lease(task);
-                    self.begin_lease(task, child_number);
+                    self.begin_lease(task, child_index);
                 }
                 None => {
                     self.dequeue(task);
-                    self.begin_lease(task, child_number);
+                    self.begin_lease(task, child_index);
                 }
             },
         }
@@ -386,14 +386,14 @@ impl Scheduler {
         let Some(task) = self.tasks.find(key) else {
             return;
         };
-        let class_number = self.tasks.get(task).class;
-        let category = self.classes.get(class_number).category;
+        let class_id = self.tasks.get(task).class;
+        let category = self.classes.get(class_id).category;
         self.estimates.finish_fetch(self.now, task);
         self.recalled.remove(&key);
         // A recall stops the prefetching of a class. Resume it, now that there is a fresh run time
         // measurement.
-        self.classes.get_mut(class_number).was_recalled = false;
-        self.classes.change_shares(class_number, |share, _| share.run_times.add(run_time));
+        self.classes.get_mut(class_id).was_recalled = false;
+        self.classes.change_shares(class_id, |share, _| share.run_times.add(run_time));
         self.categories.get_mut(category).run_times.add(run_time);
         if let Some(child) = self.tasks.get(task).state.child() {
             // Also record the run time for the site and the child. `Algorithm::FastestTime`
@@ -401,9 +401,9 @@ impl Scheduler {
             let holder = self.children.get_mut(child);
             if self.estimates.site_count > 1 || self.foreman_count > 1 {
                 let estimate = &mut self.categories.get_mut(category).estimate;
-                self.estimates.add_run(self.now, key, holder.site_number, estimate, run_time);
+                self.estimates.add_run(self.now, key, holder.site_index, estimate, run_time);
             }
-            holder.end_probe(class_number, task, self.now, Some(run_time));
+            holder.end_probe(class_id, task, self.now, Some(run_time));
             holder.run_times.or_insert_with(category, RunTimes::default).add(run_time);
         }
         if !self.straggler_aborts.is_empty() {
@@ -455,23 +455,23 @@ impl Scheduler {
 
     /// Returns the number of tasks that a child holds.
     pub fn lease_count(&self, child: ChildId) -> u32 {
-        self.children.find(child).map_or(0, |number| self.children.get(number).leases.length)
+        self.children.find(child).map_or(0, |index| self.children.get(index).leases.length)
     }
 
     /// Returns the number of one-core tasks that a child can run at once.
     pub fn slot_count(&self, child: ChildId) -> u32 {
-        self.children.find(child).map_or(0, |number| self.children.get(number).core_slots)
+        self.children.find(child).map_or(0, |index| self.children.get(index).core_slots)
     }
 
     /// Returns the shapes that a child offers, each with its number of workers.
     pub fn shapes_of(&self, child: ChildId) -> &[(Resources, u32)] {
-        let number = self.children.find(child);
-        number.map_or(&[], |number| &self.children.get(number).shapes)
+        let index = self.children.find(child);
+        index.map_or(&[], |index| &self.children.get(index).shapes)
     }
 
     /// Returns the tasks that a child holds, excluding speculative copies. Sorts them on each call.
     pub fn leases_of(&self, child: ChildId) -> impl Iterator<Item = TaskKey> + use<> {
-        let leases = self.children.find(child).map(|number| &self.children.get(number).leases);
+        let leases = self.children.find(child).map(|index| &self.children.get(index).leases);
         let tasks = leases.into_iter().flat_map(|list| self.tasks.iter(list));
         let originals = tasks.filter(|task| !self.is_speculative_copy(*task));
         let mut keys: Vec<TaskKey> = originals.map(|task| self.tasks.get(task).key).collect();
@@ -480,16 +480,16 @@ impl Scheduler {
     }
 
     /// Leases a task to `child`. The task must not be in a queue or in another child's lease list.
-    fn begin_lease(&mut self, task: u32, child: u32) {
+    fn begin_lease(&mut self, task: TaskIndex, child: ChildIndex) {
         self.tasks.get_mut(task).state = SchedulingState::Leased { child, since: self.now };
         if !self.affinities.is_empty() {
             self.affinities.remove(&self.tasks.get(task).key);
         }
         self.count_attempt(task, child);
-        let class_number = self.tasks.get(task).class;
-        self.reservations.note_lease(class_number, child);
-        self.touch_work(class_number, child).leased += 1;
-        let class = self.classes.get_mut(class_number);
+        let class_id = self.tasks.get(task).class;
+        self.reservations.note_lease(class_id, child);
+        self.touch_work(class_id, child).leased += 1;
+        let class = self.classes.get_mut(class_id);
         class.leased += 1;
         self.project_resources.occupy(&class.spec.project_resources);
         self.counts.leased += 1;
@@ -498,81 +498,81 @@ impl Scheduler {
         self.tasks.push_back(&mut holder.leases, task);
         self.file_groups.begin_lease(task);
         if let Some(site) = &mut holder.report {
-            site.begin_lease(class_number, &class.spec.request);
+            site.begin_lease(class_id, &class.spec.request);
         }
         // The lease either gets a slot or is prefetched. `1, 0` means one task added and none
         // removed.
-        if holder.add_lease(class_number, &class.spec.request, mean) {
-            self.classes.change_running(class_number, 1, 0);
+        if holder.add_lease(class_id, &class.spec.request, mean) {
+            self.classes.change_running(class_id, 1, 0);
         } else {
-            self.classes.change_prefetched(class_number, 1, 0);
+            self.classes.change_prefetched(class_id, 1, 0);
             self.prefetched_count += 1;
         }
     }
 
     /// Ends a lease, and unlinks the task from its child's lease list.
-    fn end_lease(&mut self, task: u32) {
+    fn end_lease(&mut self, task: TaskIndex) {
         let Some(child) = self.tasks.get(task).state.child() else {
             return;
         };
         self.unwatch(task);
         self.count_end(task);
-        let class_number = self.tasks.get(task).class;
+        let class_id = self.tasks.get(task).class;
         self.estimates.abandon_fetch(self.now, task);
-        self.touch_work(class_number, child).leased -= 1;
+        self.touch_work(class_id, child).leased -= 1;
         // Some masters send their next task only after they get a result. Record when the lease
         // ended, so that the slot can be kept free briefly for that task. See `awaited_master`.
-        self.classes.change_shares(class_number, |share, _| share.last_task_ended_at = self.now);
-        self.classes.get_mut(class_number).leased -= 1;
+        self.classes.change_shares(class_id, |share, _| share.last_task_ended_at = self.now);
+        self.classes.get_mut(class_id).leased -= 1;
         self.counts.leased -= 1;
         let holder = self.children.get_mut(child);
         self.tasks.unlink(&mut holder.leases, task);
-        holder.end_probe(class_number, task, self.now, None);
+        holder.end_probe(class_id, task, self.now, None);
         if let Some(group) = self.file_groups.end_lease(task) {
             holder.note_ended_task_input(group.file);
         }
-        let request = self.classes.get(class_number).spec.request.clone();
-        self.project_resources.release(&self.classes.get(class_number).spec.project_resources);
+        let request = self.classes.get(class_id).spec.request.clone();
+        self.project_resources.release(&self.classes.get(class_id).spec.project_resources);
         if let Some(site) = &mut holder.report {
-            site.end_lease(class_number, &request);
+            site.end_lease(class_id, &request);
         }
         // The freed slot may let a prefetched lease run, so recount the child's prefetched leases.
         self.prefetched_count -= holder.prefetched_leases();
-        holder.remove_lease(class_number, &request, &mut self.classes);
+        holder.remove_lease(class_id, &request, &mut self.classes);
         self.prefetched_count += holder.prefetched_leases();
         self.children.mark_changed(child);
     }
 
     /// Returns the recent mean run time of a class's category.
-    fn typical_run_time(&self, class: u32) -> Option<Span> {
+    fn typical_run_time(&self, class: ClassId) -> Option<Span> {
         self.categories.get(self.classes.get(class).category).run_times.recent()
     }
 
     /// Returns how long a task of this class may be expected to run at most: its time limit, or
     /// otherwise twice the recent mean.
-    fn run_time_bound(&self, class: u32) -> Option<Span> {
+    fn run_time_bound(&self, class: ClassId) -> Option<Span> {
         let limit = self.classes.get(class).spec.policy.wall_max;
         limit.or_else(|| self.typical_run_time(class).map(|mean| mean + mean))
     }
 
     /// Inserts a ready task into its class's queue. The task must not be in any list.
-    fn enter_queue(&mut self, task: u32) {
-        let number = self.tasks.get(task).class;
+    fn enter_queue(&mut self, task: TaskIndex) {
+        let class_id = self.tasks.get(task).class;
         // Read the rank before changing the queue, because it is the key of the class's entry in
         // `order`.
-        let old_rank = self.rank(number);
-        let class = self.classes.get_mut(number);
+        let old_rank = self.rank(class_id);
+        let class = self.classes.get_mut(class_id);
         class.queue.insert(&mut self.tasks, task);
         if class.spec.policy.algorithm == Algorithm::CachedFiles {
             self.file_groups.note_uninspected(task);
         }
         self.counts.ready += 1;
         self.categories.get_mut(class.category).estimate.queued += 1;
-        self.update_rank(number, old_rank);
+        self.update_rank(class_id, old_rank);
     }
 
     /// Takes a ready task out of its queue.
-    fn dequeue(&mut self, task: u32) {
+    fn dequeue(&mut self, task: TaskIndex) {
         let class = self.tasks.get(task).class;
         let old_rank = self.rank(class);
         self.leave_queue(task);
@@ -581,7 +581,7 @@ impl Scheduler {
 
     /// Takes a ready task out of its queue. This may change the rank of its class, which the caller
     /// must update.
-    fn leave_queue(&mut self, task: u32) {
+    fn leave_queue(&mut self, task: TaskIndex) {
         let class = self.tasks.get(task).class;
         self.classes.get_mut(class).queue.remove(&mut self.tasks, task);
         self.file_groups.leave_queue(task);
@@ -592,7 +592,7 @@ impl Scheduler {
     }
 
     /// Removes a task, whether it waits or is leased.
-    fn remove_task(&mut self, task: u32) {
+    fn remove_task(&mut self, task: TaskIndex) {
         let class = self.tasks.get(task).class;
         match self.tasks.get(task).state.child() {
             Some(_) => self.end_lease(task),
@@ -604,22 +604,22 @@ impl Scheduler {
     }
 
     /// Removes a class if it has no references and no tasks.
-    fn remove_unused_class(&mut self, number: u32) {
-        let Some(Class { category, spec, .. }) = self.classes.remove_unused(number) else {
+    fn remove_unused_class(&mut self, class_id: ClassId) {
+        let Some(Class { category, spec, .. }) = self.classes.remove_unused(class_id) else {
             return;
         };
-        self.order.unpark(number, None, spec.size());
-        self.pass.blocked.retain(|blocked| *blocked != number);
-        self.reservations.trim(|class| if class == number { 0 } else { u32::MAX });
-        self.classes_with_exclusions.remove(&number);
-        self.limits.remove_class(self.now, number, &spec);
+        self.order.unpark(class_id, None, spec.size());
+        self.pass.blocked.retain(|blocked| *blocked != class_id);
+        self.reservations.trim(|class| if class == class_id { 0 } else { u32::MAX });
+        self.classes_with_exclusions.remove(&class_id);
+        self.limits.remove_class(self.now, class_id, &spec);
         let removed_category = self.categories.release(category);
-        self.children.forget_class(number, removed_category);
+        self.children.forget_class(class_id, removed_category);
     }
 
     /// Returns a class's sort key in the scheduling order, or `None` if it has no ready task.
-    fn rank(&self, number: u32) -> Option<Rank> {
-        let class = self.classes.get(number);
+    fn rank(&self, class_id: ClassId) -> Option<Rank> {
+        let class = self.classes.get(class_id);
         let first = class.queue.first;
         if first == NO_TASK {
             return None;
@@ -630,21 +630,21 @@ impl Scheduler {
             priority: Reverse(class.spec.policy.priority),
             person: class.submitter_share,
             position: self.tasks.position(first),
-            class: number,
+            class: class_id,
             step: class.step,
         })
     }
 
     /// Repositions a class in the scheduling order after its queue has changed. `old_rank` is its
     /// previous rank.
-    fn update_rank(&mut self, number: u32, old_rank: Option<Rank>) {
-        let new = self.rank(number);
+    fn update_rank(&mut self, class_id: ClassId, old_rank: Option<Rank>) {
+        let new = self.rank(class_id);
         if new == old_rank {
             return;
         }
-        self.order.replace(old_rank, new, self.classes.get(number).spec.size());
+        self.order.replace(old_rank, new, self.classes.get(class_id).spec.size());
         if new.is_some() != old_rank.is_some() {
-            self.classes.change_queued(number, new.is_some().into(), old_rank.is_some().into());
+            self.classes.change_queued(class_id, new.is_some().into(), old_rank.is_some().into());
         }
     }
 }

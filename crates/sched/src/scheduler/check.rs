@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::task_table::SchedulingState;
-use super::{ChildKind, Scheduler};
+use super::{ChildKind, ClassId, Scheduler};
 
 impl Scheduler {
     /// Checks the invariants by walking the scheduler's entire state.
@@ -25,11 +25,11 @@ impl Scheduler {
     fn check_queues(&self) {
         let mut ready = 0;
         let mut ranked_classes = 0;
-        for (number, class) in self.classes.iter() {
+        for (class_id, class) in self.classes.iter() {
             let mut last_position = 0;
             for task in self.tasks.iter(&class.queue) {
                 let task = self.tasks.get(task);
-                assert_eq!(task.class, number, "a task waits in the queue of its class");
+                assert_eq!(task.class, class_id, "a task waits in the queue of its class");
                 let SchedulingState::Ready { position, .. } = task.state else {
                     panic!("a queue contains only ready tasks")
                 };
@@ -37,14 +37,14 @@ impl Scheduler {
                 last_position = position;
                 ready += 1;
             }
-            if let Some(rank) = self.rank(number) {
+            if let Some(rank) = self.rank(class_id) {
                 assert!(
                     self.order.all().contains(&rank),
                     "a class with ready tasks is in the scheduling order"
                 );
                 assert_eq!(
                     self.order.open().contains(&rank),
-                    !self.order.parked().contains(&number),
+                    !self.order.parked().contains(&class_id),
                     "a class is either open for placement or parked"
                 );
                 ranked_classes += 1;
@@ -52,7 +52,7 @@ impl Scheduler {
             let watched = class.watched.values().flatten().count();
             assert_eq!(
                 watched > 0,
-                self.watched_classes.contains(&number),
+                self.watched_classes.contains(&class_id),
                 "classes with watched attempts are listed"
             );
             for attempt in class.watched.values().flatten() {
@@ -72,14 +72,14 @@ impl Scheduler {
     }
 
     fn check_leases(&self) {
-        let mut total_by_class: BTreeMap<u32, u32> = BTreeMap::new();
+        let mut total_by_class: BTreeMap<ClassId, u32> = BTreeMap::new();
         for child in self.children.iter() {
-            let mut child_by_class: BTreeMap<u32, u32> = BTreeMap::new();
+            let mut child_by_class: BTreeMap<ClassId, u32> = BTreeMap::new();
             for task in self.tasks.iter(&child.leases) {
                 let task = self.tasks.get(task);
                 assert_eq!(
                     task.state.child(),
-                    Some(child.number),
+                    Some(child.index),
                     "a leased task refers to the child that lists it"
                 );
                 *child_by_class.entry(task.class).or_default() += 1;
@@ -97,9 +97,9 @@ impl Scheduler {
                 "children in quarantine are listed"
             );
         }
-        for (number, class) in self.classes.iter() {
+        for (class_id, class) in self.classes.iter() {
             assert_eq!(
-                total_by_class.get(&number).copied().unwrap_or(0),
+                total_by_class.get(&class_id).copied().unwrap_or(0),
                 class.leased,
                 "a class's leases are counted"
             );

@@ -22,9 +22,10 @@ use muster_proto::task::FileRef;
 use muster_proto::{Capabilities, Resources, Role, Span, Time};
 use rustc_hash::{FxBuildHasher, FxHashSet};
 
-use super::class::ClassTable;
+use super::class::{ClassId, ClassTable};
 use super::free_shapes::SiteReport;
 use super::host_faults::HostRecord;
+use super::indices::{CategoryIndex, ChildIndex, SiteIndex, TaskIndex};
 use super::quarantine::Health;
 use super::resource_sum::{Occupancy, ResourceSum};
 use super::run_times::RunTimes;
@@ -75,9 +76,9 @@ pub(super) struct ClassLeases {
     /// The time that a task spends at a foreman in addition to its run time: round trip, staging
     /// and storing.
     overhead: Span,
-    /// The probe is the one lease that is being timed to measure `overhead`. This holds its task
-    /// index, and the time at which it got a free slot.
-    probe: Option<(u32, Time)>,
+    /// The probe is the one lease that is being timed to measure `overhead`. This holds its task,
+    /// and the time at which it got a free slot.
+    probe: Option<(TaskIndex, Time)>,
 }
 
 impl ClassLeases {
@@ -88,7 +89,7 @@ impl ClassLeases {
 
     /// Starts measuring the overhead with a lease that can start immediately, unless a measurement
     /// is already in progress.
-    pub fn begin_probe(&mut self, task: u32, now: Time) {
+    pub fn begin_probe(&mut self, task: TaskIndex, now: Time) {
         self.probe.get_or_insert((task, now));
     }
 
@@ -98,7 +99,7 @@ impl ClassLeases {
     /// The estimate also shrinks a little when any other task ends after at least `PREFETCH_MAX`.
     /// Otherwise an estimate that is too high would never be corrected: it causes so much
     /// prefetching that no slot is ever free, and a new probe needs a free slot.
-    pub fn end_probe(&mut self, task: u32, now: Time, run_time: Option<Span>) {
+    pub fn end_probe(&mut self, task: TaskIndex, now: Time, run_time: Option<Span>) {
         if let Some((_, since)) = self.probe.take_if(|(probe, _)| *probe == task)
             && let Some(run_time) = run_time
         {
@@ -137,13 +138,12 @@ pub(super) struct Child {
     pub id: ChildId,
     pub kind: ChildKind,
     pub site: String,
-    /// The site's index in `Scheduler::estimates`.
-    pub site_number: u32,
+    pub site_index: SiteIndex,
     pub host: String,
     /// Identifies the host. Workers with the same id have the same programs.
     pub host_id: u64,
     /// The evidence about whether each class works on this child.
-    pub host_records: SmallMap<u32, HostRecord>,
+    pub host_records: SmallMap<ClassId, HostRecord>,
     /// A foreman's latest backlog report on its current link.
     pub report: Option<Box<SiteReport>>,
     /// The name of the child's process.
@@ -155,8 +155,7 @@ pub(super) struct Child {
     /// An id that changes whenever the child offers resources again after withdrawing them. A task
     /// that avoids this child stores the id, so the avoidance ends when the id changes.
     pub offer_period_id: NonZeroU32,
-    /// The index in the child table, which is reused after the child leaves.
-    pub number: u32,
+    pub index: ChildIndex,
     /// Whether placement on this child is suspended.
     pub is_paused: bool,
     /// Whether the worker's pool will cancel its batch job once the worker is idle.
@@ -175,24 +174,24 @@ pub(super) struct Child {
     pub counted_workers: Vec<(CountedWorker, u32)>,
     /// The total counted resources of `counted_workers`.
     counted_total: Counted,
-    by_class: SmallMap<u32, ClassLeases>,
+    by_class: SmallMap<ClassId, ClassLeases>,
     prefetched: u32,
     prefetched_ns: u64,
     /// The classes of the prefetched leases, in the order in which the child starts them. Entries
     /// may be stale.
-    next_classes: VecDeque<u32>,
+    next_classes: VecDeque<ClassId>,
     pub leases: TaskList,
     /// The sequence number of the child's last entry in the change log of `ChildTable`.
     pub last_log_entry: u64,
     /// Run times at this child, by category.
-    pub run_times: SmallMap<u32, RunTimes>,
+    pub run_times: SmallMap<CategoryIndex, RunTimes>,
     pub files: AssumedFiles,
     /// The `file_prefix` of the largest input of each task that recently ended at a foreman. The
     /// scheduler prefers to send tasks with these inputs, because a newly idle worker has them.
     pub ended_task_inputs: VecDeque<u64>,
     /// Classes that the child must not run even if they fit. Either the child has refused the
     /// class, the class excludes the child by name, or the class's tasks keep failing on the child.
-    pub excluded: BTreeSet<u32>,
+    pub excluded: BTreeSet<ClassId>,
     /// The task features that the child's release supports.
     pub capabilities: Capabilities,
     /// The child's workers that have features, or `None` if they are not all known.
@@ -204,7 +203,7 @@ pub(super) struct Child {
 
 impl Child {
     /// Creates a child that has offered nothing and holds nothing.
-    pub fn new(id: ChildId, kind: ChildKind, join_order: NonZeroU32, number: u32) -> Self {
+    pub fn new(id: ChildId, kind: ChildKind, join_order: NonZeroU32, index: ChildIndex) -> Self {
         Self {
             id,
             kind,
@@ -213,12 +212,12 @@ impl Child {
             host_id: id.0.into(),
             host_records: SmallMap::new(),
             report: None,
-            site_number: 0,
+            site_index: SiteIndex::default(),
             name: String::new(),
             sites_below: Vec::new(),
             join_order,
             offer_period_id: join_order,
-            number,
+            index,
             is_paused: false,
             is_retiring: false,
             holds_results: false,
@@ -274,19 +273,19 @@ impl Child {
     }
 
     /// Returns [`Child::slots`] for a class, from the cache if possible.
-    pub fn class_slots(&self, class: u32, request: &Request) -> u32 {
+    pub fn class_slots(&self, class: ClassId, request: &Request) -> u32 {
         let cached = self.by_class.get(class);
         cached.map_or_else(|| self.slots(request), |leases| leases.slots)
     }
 
     /// Returns the number of leases of a class that are assumed to be running.
-    pub fn running_count(&self, class: u32) -> u32 {
+    pub fn running_count(&self, class: ClassId) -> u32 {
         self.by_class.get(class).map_or(0, |leases| leases.running)
     }
 
     /// Returns a class's entry, creating it if necessary. Drops unused entries if too many are
     /// cached.
-    pub fn class_leases(&mut self, class: u32, request: &Request) -> &mut ClassLeases {
+    pub fn class_leases(&mut self, class: ClassId, request: &Request) -> &mut ClassLeases {
         if self.by_class.len() >= CLASSES_CACHED_MAX + self.leases.length as usize
             && !self.by_class.contains_key(class)
         {
@@ -302,7 +301,13 @@ impl Child {
 
     /// Passes the end of a lease to a foreman's overhead estimate. `run_time` is `None` if the task
     /// did not run to completion.
-    pub fn end_probe(&mut self, class: u32, task: u32, now: Time, run_time: Option<Span>) {
+    pub fn end_probe(
+        &mut self,
+        class: ClassId,
+        task: TaskIndex,
+        now: Time,
+        run_time: Option<Span>,
+    ) {
         if self.kind == ChildKind::Foreman
             && let Some(leases) = self.by_class.get_mut(class)
         {
@@ -312,7 +317,7 @@ impl Child {
 
     /// Whether the child has the resources to start a task of `class` immediately. The caller
     /// checks its eligibility.
-    pub fn has_free_slot(&mut self, class: u32, request: &Request) -> bool {
+    pub fn has_free_slot(&mut self, class: ClassId, request: &Request) -> bool {
         if !self.has_room_for(request) {
             return false;
         }
@@ -323,7 +328,7 @@ impl Child {
     }
 
     /// The number of tasks of `class` that fit beside the running leases.
-    pub fn free_slots(&mut self, class: u32, request: &Request) -> u32 {
+    pub fn free_slots(&mut self, class: ClassId, request: &Request) -> u32 {
         let ClassLeases { slots, running, .. } = *self.class_leases(class, request);
         if self.has_free_slot(class, request) {
             (slots - running).min(self.unleased().slots(request))
@@ -344,7 +349,7 @@ impl Child {
     /// batches.
     pub fn may_prefetch(
         &mut self,
-        class: u32,
+        class: ClassId,
         request: &Request,
         mean: Span,
         queue_share: u64,
@@ -391,7 +396,7 @@ impl Child {
     /// limits are not checked.
     ///
     /// Returns whether the lease counts as running.
-    pub fn add_lease(&mut self, class: u32, request: &Request, mean: Option<Span>) -> bool {
+    pub fn add_lease(&mut self, class: ClassId, request: &Request, mean: Option<Span>) -> bool {
         let fits = self.has_room_for(request);
         let leases = self.class_leases(class, request);
         if fits && leases.running < leases.slots {
@@ -419,7 +424,7 @@ impl Child {
 
     /// Removes a lease of `class`, and updates the counts in `classes`, whose `change_*` methods
     /// take the number of tasks added and the number removed.
-    pub fn remove_lease(&mut self, class: u32, request: &Request, classes: &mut ClassTable) {
+    pub fn remove_lease(&mut self, class: ClassId, request: &Request, classes: &mut ClassTable) {
         let leases = self.class_leases(class, request);
         if leases.running == 0 {
             self.remove_prefetched(class);
@@ -477,14 +482,14 @@ impl Child {
     }
 
     /// Forgets a class that has no tasks.
-    pub fn forget_class(&mut self, class: u32) {
+    pub fn forget_class(&mut self, class: ClassId) {
         self.by_class.remove(class);
         self.excluded.remove(&class);
         self.host_records.remove(class);
     }
 
     /// Returns the number of prefetched leases of each class.
-    pub fn prefetched_by_class(&self) -> impl Iterator<Item = (u32, u32)> {
+    pub fn prefetched_by_class(&self) -> impl Iterator<Item = (ClassId, u32)> {
         let counts = self.by_class.iter();
         counts.map(|(class, leases)| (class, leases.prefetched)).filter(|(_, count)| *count > 0)
     }
@@ -536,7 +541,7 @@ impl Child {
     }
 
     /// Returns the classes that have leases here, each with its number of running leases.
-    pub fn leased_classes(&self) -> impl Iterator<Item = (u32, u32)> {
+    pub fn leased_classes(&self) -> impl Iterator<Item = (ClassId, u32)> {
         let leased =
             self.by_class.iter().filter(|(_, leases)| leases.running + leases.prefetched > 0);
         leased.map(|(class, leases)| (class, leases.running))
@@ -561,7 +566,7 @@ impl Child {
     }
 
     /// Counts a prefetched lease as running. Returns whether there was one that fits.
-    fn start_one(&mut self, class: u32, classes: &mut ClassTable) -> bool {
+    fn start_one(&mut self, class: ClassId, classes: &mut ClassTable) -> bool {
         let request = &classes.get(class).spec.request;
         if !self.class_leases(class, request).can_start_prefetched() || !self.has_room_for(request)
         {
@@ -591,7 +596,7 @@ impl Child {
             self.next_classes.clear();
             return;
         }
-        let with_prefetched: Vec<u32> = self
+        let with_prefetched: Vec<ClassId> = self
             .by_class
             .iter()
             .filter(|(_, leases)| leases.can_start_prefetched())
@@ -603,7 +608,7 @@ impl Child {
         }
     }
 
-    fn remove_prefetched(&mut self, class: u32) {
+    fn remove_prefetched(&mut self, class: ClassId) {
         if let Some(leases) = self.by_class.get_mut(class) {
             let busy_ns = leases.prefetched_ns / u64::from(leases.prefetched);
             leases.prefetched -= 1;
@@ -617,7 +622,7 @@ impl Child {
     }
 
     /// Checks the counters against `leased`, the actual number of leases in each class.
-    pub fn check(&self, classes: &ClassTable, leased: &BTreeMap<u32, u32>) {
+    pub fn check(&self, classes: &ClassTable, leased: &BTreeMap<ClassId, u32>) {
         let mut used = ResourceSum::default();
         let mut prefetched = 0;
         let mut prefetched_ns = 0;

@@ -17,14 +17,15 @@ use muster_proto::{Capabilities, MasterId, Span, TaskKey, TemplateId, Time};
 use rustc_hash::FxBuildHasher;
 
 use super::child_table::ChildRef;
-use super::ladder::StepIds;
+use super::indices::{CategoryIndex, ProjectIndex, Slab, SubmitterIndex, TaskIndex};
+use super::ladder::{StepId, StepIds};
 use super::placement::SlotKind;
 use super::resource_sum::ResourceSum;
 use super::scarcity::Supply;
 use super::shares::{Share, Shares};
 use super::task_queue::TaskQueue;
 
-/// The number of a class, from [`crate::Scheduler::acquire_class`].
+/// Identifies a class. Returned by [`crate::Scheduler::acquire_class`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClassId(pub u32);
 
@@ -128,8 +129,7 @@ impl ClassSpec {
 pub(super) struct WatchedAttempt {
     pub since: Time,
     pub key: TaskKey,
-    /// The task's index in the task table.
-    pub task: u32,
+    pub task: TaskIndex,
 }
 
 /// A class and its queue.
@@ -139,14 +139,10 @@ pub(super) struct Class {
     /// The capabilities that a child's release needs to run the tasks. Unlike `spec.needs`, this
     /// set can grow (see `Scheduler::add_needs`).
     pub needs: Capabilities,
-    /// The index of `spec.category` in the scheduler's run time table.
-    pub category: u32,
-    /// The id of this class's step (see the `ladder` module).
-    pub step: u32,
-    /// The index of the project's share in `ClassTable::projects`.
-    pub project_share: u32,
-    /// The index of the submitter's share in `ClassTable::submitters`.
-    pub submitter_share: u32,
+    pub category: CategoryIndex,
+    pub step: StepId,
+    pub project_share: ProjectIndex,
+    pub submitter_share: SubmitterIndex,
     /// Whether the workers that can run this class are scarce.
     pub supply: Supply,
     ref_count: u64,
@@ -220,41 +216,35 @@ impl PrefetchCandidates {
 /// added repeatedly.
 const UNSORTED_MAX: usize = 64;
 
-/// Every class, by number and by specification.
+/// Every class, by id and by specification.
 #[derive(Debug, Default)]
 pub(super) struct ClassTable {
-    classes: Vec<Option<Class>>,
-    free_numbers: Vec<u32>,
-    by_spec: BTreeMap<Arc<ClassSpec>, u32>,
+    classes: Slab<ClassId, Class>,
+    by_spec: BTreeMap<Arc<ClassSpec>, ClassId>,
     steps: StepIds,
-    pub projects: Shares<MasterId>,
+    pub projects: Shares<MasterId, ProjectIndex>,
     /// The submitters' shares, keyed by project and name. The owner has an empty name.
-    pub submitters: Shares<(MasterId, String)>,
+    pub submitters: Shares<(MasterId, String), SubmitterIndex>,
 }
 
 impl ClassTable {
-    /// Adds a reference to the class with this specification and returns its number, if the class
+    /// Adds a reference to the class with this specification and returns its id, if the class
     /// exists.
-    pub fn acquire(&mut self, spec: &ClassSpec) -> Option<u32> {
-        let number = *self.by_spec.get(spec)?;
-        self.add_reference(number);
-        Some(number)
+    pub fn acquire(&mut self, spec: &ClassSpec) -> Option<ClassId> {
+        let class_id = *self.by_spec.get(spec)?;
+        self.add_reference(class_id);
+        Some(class_id)
     }
 
     /// Adds a new class with one reference.
-    pub fn insert(&mut self, spec: ClassSpec, category: u32, supply: Supply) -> u32 {
-        let project_share = self.projects.acquire(spec.owner, 0);
+    pub fn insert(&mut self, spec: ClassSpec, category: CategoryIndex, supply: Supply) -> ClassId {
+        let project_share = self.projects.acquire(spec.owner, ProjectIndex::default());
         let submitter_share =
             self.submitters.acquire((spec.owner, spec.submitter.clone()), project_share);
         let spec = Arc::new(spec);
-        let number = self.free_numbers.pop().unwrap_or(self.classes.len() as u32);
-        if number as usize == self.classes.len() {
-            self.classes.push(None);
-        }
-        self.by_spec.insert(spec.clone(), number);
-        self.classes[number as usize] = Some(Class {
+        let class_id = self.classes.insert(Class {
             step: self.steps.acquire(&spec),
-            spec,
+            spec: Arc::clone(&spec),
             needs: Capabilities::NONE,
             category,
             project_share,
@@ -273,11 +263,12 @@ impl ClassTable {
             last_seen_change: 0,
             watched: BTreeMap::new(),
         });
-        number
+        self.by_spec.insert(spec, class_id);
+        class_id
     }
 
-    pub fn add_reference(&mut self, number: u32) {
-        self.get_mut(number).ref_count += 1;
+    pub fn add_reference(&mut self, class_id: ClassId) {
+        self.get_mut(class_id).ref_count += 1;
     }
 
     /// Whether there is more than one class.
@@ -287,67 +278,66 @@ impl ClassTable {
 
     /// Updates the shares when a class's queue becomes non-empty (`filled` is 1) or empty
     /// (`emptied` is 1).
-    pub fn change_queued(&mut self, number: u32, filled: u32, emptied: u32) {
-        self.change_shares(number, |share, request| {
+    pub fn change_queued(&mut self, class_id: ClassId, filled: u32, emptied: u32) {
+        self.change_shares(class_id, |share, request| {
             share.ready_classes = share.ready_classes + filled - emptied;
             change_sum(&mut share.queued, request, filled, emptied);
         });
     }
 
     /// Removes one reference to a class.
-    pub fn release(&mut self, number: u32) {
-        let class = self.get_mut(number);
+    pub fn release(&mut self, class_id: ClassId) {
+        let class = self.get_mut(class_id);
         class.ref_count = class.ref_count.saturating_sub(1);
     }
 
     /// Removes a class if it has no references and no tasks.
-    pub fn remove_unused(&mut self, number: u32) -> Option<Class> {
-        let class = self.get(number);
+    pub fn remove_unused(&mut self, class_id: ClassId) -> Option<Class> {
+        let class = self.get(class_id);
         if class.ref_count > 0 || class.leased > 0 || class.queue.length > 0 {
             return None;
         }
-        let class = self.classes[number as usize].take()?;
+        let class = self.classes.remove(class_id)?;
         self.by_spec.remove(&class.spec);
         self.steps.release(class.step);
         self.projects.release(&class.spec.owner);
         self.submitters.release(&(class.spec.owner, class.spec.submitter.clone()));
-        self.free_numbers.push(number);
         Some(class)
     }
 
     /// Updates the shares when tasks of a class start or stop running.
-    pub fn change_running(&mut self, number: u32, begun: u32, ended: u32) {
-        self.change_shares(number, |share, request| {
+    pub fn change_running(&mut self, class_id: ClassId, begun: u32, ended: u32) {
+        self.change_shares(class_id, |share, request| {
             change_sum(&mut share.used, request, begun, ended)
         });
     }
 
     /// Adjusts the shares for a change in the number of a class's prefetched tasks.
-    pub fn change_prefetched(&mut self, number: u32, added: u32, removed: u32) {
-        self.change_shares(number, |share, request| {
+    pub fn change_prefetched(&mut self, class_id: ClassId, added: u32, removed: u32) {
+        self.change_shares(class_id, |share, request| {
             change_sum(&mut share.prefetched, request, added, removed)
         });
     }
 
     /// Applies `change` to the shares of a class's project and submitter.
-    pub fn change_shares(&mut self, number: u32, change: impl Fn(&mut Share, &Request)) {
-        if let Some(class) = &self.classes[number as usize] {
+    pub fn change_shares(&mut self, class_id: ClassId, change: impl Fn(&mut Share, &Request)) {
+        if let Some(class) = self.classes.get(class_id) {
             change(self.projects.get_mut(class.project_share), &class.spec.request);
             change(self.submitters.get_mut(class.submitter_share), &class.spec.request);
         }
     }
 
-    pub fn get(&self, number: u32) -> &Class {
-        self.classes[number as usize].as_ref().expect("the number refers to a class in the table")
+    pub fn get(&self, class_id: ClassId) -> &Class {
+        &self.classes[class_id]
     }
 
-    pub fn get_mut(&mut self, number: u32) -> &mut Class {
-        self.classes[number as usize].as_mut().expect("the number refers to a class in the table")
+    pub fn get_mut(&mut self, class_id: ClassId) -> &mut Class {
+        &mut self.classes[class_id]
     }
 
-    /// Every class with its number, in order.
-    pub fn iter(&self) -> impl Iterator<Item = (u32, &Class)> {
-        (0..).zip(&self.classes).filter_map(|(number, class)| Some((number, class.as_ref()?)))
+    /// Every class with its id, in order.
+    pub fn iter(&self) -> impl Iterator<Item = (ClassId, &Class)> {
+        self.classes.iter()
     }
 }
 

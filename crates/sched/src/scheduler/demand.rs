@@ -15,7 +15,7 @@ use muster_proto::{MasterId, Span, TaskKey};
 
 use super::ladder::Step;
 use super::service_order::{Rank, Turn};
-use super::{ChildId, ChildKind, Scheduler};
+use super::{ChildId, ChildKind, ClassId, Scheduler};
 
 impl Scheduler {
     /// Returns the tasks that wait for a slot, grouped by their requirements. If a class has a
@@ -101,7 +101,7 @@ impl Scheduler {
 
     /// Describes the tasks that are stuck at other sites, with one entry per class.
     fn describe_overdue(&self, child: Option<ChildId>) -> impl Iterator<Item = WaitingTasks> {
-        let mut by_class: BTreeMap<u32, WaitingTasks> = BTreeMap::new();
+        let mut by_class: BTreeMap<ClassId, WaitingTasks> = BTreeMap::new();
         for task in self.overdue_for_pools(child) {
             let task = self.tasks.get(task);
             let empty_entry = || WaitingTasks {
@@ -197,19 +197,19 @@ impl Scheduler {
     /// Completes `limits`, which describes what a worker can run. Adds the worker's lifetime, and
     /// the `--in-place` directories that the worker could not find (`unseen_places`).
     pub fn complete_limits(&self, worker: ChildId, limits: &mut WorkerLimits) {
-        let Some(child) = self.children.find(worker).map(|number| self.children.get(number)) else {
+        let Some(child) = self.children.find(worker).map(|index| self.children.get(index)) else {
             return;
         };
         // Keep the first reported lifetime, because a worker that reconnects has less time left.
         limits.time = limits.time.or(child.ends.map(|(_, lifetime)| lifetime));
-        for &number in &child.excluded {
-            let class = self.classes.get(number);
+        for &class_id in &child.excluded {
+            let class = self.classes.get(class_id);
             let mut features = class.spec.features.split_ascii_whitespace();
             // `child.excluded` lists the classes that the worker must not run, but not why. Assume
             // that the class's directory (`place`) is missing only if there is no other reason.
             let has_other_reason = !child.capabilities.contains(class.needs)
                 || child.has_name_among(&class.spec.excluded)
-                || Self::failing_until(number, child).is_some()
+                || Self::failing_until(class_id, child).is_some()
                 || features.any(|feature| !limits.features.contains(feature));
             if !class.spec.place.is_empty()
                 && !has_other_reason
@@ -221,12 +221,12 @@ impl Scheduler {
     }
 
     /// Returns the number of ready tasks of a class that its limits allow to start.
-    pub(super) fn startable_count(&self, class: u32) -> u32 {
+    pub(super) fn startable_count(&self, class: ClassId) -> u32 {
         self.classes.get(class).queue.length.min(self.allowed_count(class))
     }
 
     /// Returns how many more tasks a class's limits allow to start.
-    fn allowed_count(&self, class: u32) -> u32 {
+    fn allowed_count(&self, class: ClassId) -> u32 {
         let class = self.classes.get(class);
         if self.blocking_group_limit(&class.spec).is_some() {
             return 0;
@@ -236,22 +236,22 @@ impl Scheduler {
             .min(self.project_resources.leasable_count(&class.spec.project_resources))
     }
 
-    pub(super) fn describe_class(&self, number: u32) -> WaitingTasks {
-        let class = self.classes.get(number);
+    pub(super) fn describe_class(&self, class_id: ClassId) -> WaitingTasks {
+        let class = self.classes.get(class_id);
         let spec = &class.spec;
-        let recent = self.typical_run_time(number);
+        let recent = self.typical_run_time(class_id);
         let first = self.tasks.iter(&class.queue).next();
         WaitingTasks {
             resources: spec.request.resources,
             span: spec.policy.wall_max.or(recent).unwrap_or(Span::ZERO),
-            count: self.startable_count(number).into(),
+            count: self.startable_count(class_id).into(),
             features: spec.features.clone(),
             counted: spec.request.counted.clone(),
             gpu_share_milli: spec.request.gpu_share_milli,
             is_estimate: spec.policy.wall_max.is_none() && recent.is_some(),
             submitter: Some(spec.submitter.clone()).filter(|name| !name.is_empty()),
             place: place_id(&spec.place),
-            excluded: self.excluded_names(number),
+            excluded: self.excluded_names(class_id),
             time_need: spec.time_need,
             master: spec.owner,
             priority: spec.policy.priority,
@@ -260,7 +260,7 @@ impl Scheduler {
     }
 
     /// Returns the names from `--exclude`, and the hosts and sites on which a class fails.
-    fn excluded_names(&self, class: u32) -> Vec<String> {
+    fn excluded_names(&self, class: ClassId) -> Vec<String> {
         let mut names = self.classes.get(class).spec.excluded.clone();
         let mut bytes: usize = names.iter().map(String::len).sum();
         for child in self.failing_children(class) {

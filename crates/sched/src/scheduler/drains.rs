@@ -13,7 +13,7 @@ use muster_proto::wire::{DrainWindow, job_of_worker};
 use muster_proto::{MasterId, Span, Time, WallStart};
 
 use super::child::Child;
-use super::{ChildId, Scheduler};
+use super::{ChildId, ClassId, Scheduler};
 
 /// A period during which no task starts on the children whose host, site or own name is `name`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,11 +141,11 @@ impl Scheduler {
             return;
         }
         let jobs = BTreeSet::from_iter(jobs.iter().map(String::as_str));
-        for number in self.children.numbers() {
-            let child = self.children.get(number);
+        for index in self.children.indices() {
+            let child = self.children.get(index);
             let is_retiring = jobs.contains(job_of_worker(&child.name));
             if child.is_retiring != is_retiring {
-                self.children.change(number, |child| child.is_retiring = is_retiring);
+                self.children.change(index, |child| child.is_retiring = is_retiring);
             }
         }
     }
@@ -161,7 +161,7 @@ impl Scheduler {
     ///
     /// The alternative is to return the tasks to their master. But then tasks of other classes
     /// would fill the new worker before the returned tasks came back.
-    pub(super) fn awaits_new_worker(&self, class: u32, worker: &Child) -> bool {
+    pub(super) fn awaits_new_worker(&self, class: ClassId, worker: &Child) -> bool {
         let entry = self.classes.get(class);
         let fits_new_worker = |(_, lifetime): (Time, Span)| {
             entry.spec.policy.wall_max.is_none_or(|limit| limit < lifetime)
@@ -174,9 +174,9 @@ impl Scheduler {
 
     /// Records how long a child has left until it exits on its own.
     pub fn set_end(&mut self, child: ChildId, now: Time, time_left: Span) {
-        if let Some(number) = self.children.find(child) {
+        if let Some(index) = self.children.find(child) {
             let ends = Some((now + time_left, time_left));
-            self.children.change(number, |child| child.ends = ends);
+            self.children.change(index, |child| child.ends = ends);
         }
     }
 

@@ -8,8 +8,9 @@ use std::num::NonZeroU32;
 use muster_proto::TaskKey;
 use muster_proto::fit::outlasts;
 
-use super::Scheduler;
 use super::child::Child;
+use super::indices::{ChildIndex, TaskIndex};
+use super::{ClassId, Scheduler};
 
 /// Why a task may not run on a child. The rules are checked in this order, so a later variant means
 /// that the child passed more of them.
@@ -45,8 +46,8 @@ impl Scheduler {
     /// earlier failures into account.
     pub(super) fn eligibility(
         &self,
-        class: u32,
-        task: Option<u32>,
+        class: ClassId,
+        task: Option<TaskIndex>,
         child: &Child,
     ) -> Result<(), Ineligible> {
         Err(if child.class_slots(class, &self.classes.get(class).spec.request) == 0 {
@@ -63,9 +64,9 @@ impl Scheduler {
             Ineligible::Retiring
         } else if child.is_paused {
             Ineligible::Paused
-        } else if task.is_some_and(|task| self.is_too_large(task, child.number)) {
+        } else if task.is_some_and(|task| self.is_too_large(task, child.index)) {
             Ineligible::DiskTooSmall
-        } else if task.is_some_and(|task| self.prefers_other_host(task, child.number)) {
+        } else if task.is_some_and(|task| self.prefers_other_host(task, child.index)) {
             Ineligible::BetterHostExists
         } else {
             return Ok(());
@@ -73,12 +74,12 @@ impl Scheduler {
     }
 
     /// Returns whether a child is eligible for a class.
-    pub(super) fn could_run(&self, class: u32, child: &Child) -> bool {
+    pub(super) fn could_run(&self, class: ClassId, child: &Child) -> bool {
         self.eligibility(class, None, child).is_ok()
     }
 
     /// Returns whether a child is eligible for one task.
-    pub(super) fn could_run_task(&self, task: u32, child: u32) -> bool {
+    pub(super) fn could_run_task(&self, task: TaskIndex, child: ChildIndex) -> bool {
         let class = self.tasks.get(task).class;
         self.eligibility(class, Some(task), self.children.get(child)).is_ok()
     }
@@ -86,14 +87,14 @@ impl Scheduler {
     /// Returns whether a task of the class can avoid a child, for example after failing there,
     /// because another child is eligible. `avoid` is the `offer_period_id` of the child to avoid.
     /// Costs O(children) if the answer is no.
-    pub(super) fn can_avoid(&self, class: u32, avoid: NonZeroU32) -> bool {
+    pub(super) fn can_avoid(&self, class: ClassId, avoid: NonZeroU32) -> bool {
         self.children
             .iter()
             .any(|child| child.offer_period_id != avoid && self.could_run(class, child))
     }
 
     /// Whether any child could run a task of the class. Costs O(children) if none can.
-    pub(super) fn has_child_for(&self, class: u32) -> bool {
+    pub(super) fn has_child_for(&self, class: ClassId) -> bool {
         self.children.iter().any(|child| self.could_run(class, child))
     }
 
@@ -103,7 +104,7 @@ impl Scheduler {
         task.is_none_or(|task| task.state.child().is_some() || self.has_child_for(task.class))
     }
 
-    fn is_drained(&self, class: u32, child: &Child) -> bool {
+    fn is_drained(&self, class: ClassId, child: &Child) -> bool {
         !self.drains.is_empty() && {
             let end = self.now + self.run_time_bound(class).unwrap_or_default();
             self.drains.forbid(self.classes.get(class).spec.owner, self.now..=end, child)
@@ -115,7 +116,7 @@ impl Scheduler {
     /// The task's duration is taken to be its time limit, or else the recent run time of similar
     /// tasks. If the recent run time exceeds the job's entire lifetime, the task is tried anyway,
     /// because this task may be shorter than usual.
-    fn lacks_time(&self, class: u32, child: &Child) -> bool {
+    fn lacks_time(&self, class: ClassId, child: &Child) -> bool {
         let Some((ends, lifetime)) = child.ends else {
             return false;
         };

@@ -29,19 +29,20 @@ pub(super) use self::link_rate::scale;
 use self::log_mean::{DOUBLING, LogMean, log_of, percent_of};
 use self::neighbours::{FinishedRun, RecentRuns};
 use super::child::{AssumedFiles, Child, file_prefix};
+use super::indices::{ChildIndex, IndexVec, SiteIndex, TaskIndex};
 use super::{ClassId, Scheduler};
 use crate::SmallMap;
 
 /// The measurements of all sites, and the transfers that are under way.
 #[derive(Debug, Default)]
 pub(super) struct Estimates {
-    /// Indexed by site number. Entries are kept even while a site has no workers.
-    sites: Vec<Site>,
-    by_name: BTreeMap<String, u32>,
+    /// Entries are kept even while a site has no workers.
+    sites: IndexVec<SiteIndex, Site>,
+    by_name: BTreeMap<String, SiteIndex>,
     /// The number of sites with children. Nothing is compared unless there are several.
     pub site_count: u32,
     /// The leases that wait for large inputs, by task.
-    pub fetches: BTreeMap<u32, Fetch>,
+    pub fetches: BTreeMap<TaskIndex, Fetch>,
     /// The large results that are being uploaded.
     pub uploads: BTreeMap<TaskKey, Upload>,
     /// The fallback for categories that have no results yet. It is copied from whichever category
@@ -64,7 +65,7 @@ pub(super) struct Site {
 /// The download of one lease's large inputs.
 #[derive(Clone, Debug)]
 pub(super) struct Fetch {
-    pub site: u32,
+    pub site: SiteIndex,
     pub since: Time,
     /// All large inputs of the task.
     pub inputs: Vec<FileRef>,
@@ -78,11 +79,11 @@ pub(super) struct Fetch {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Upload {
-    pub site: u32,
+    pub site: SiteIndex,
     pub since: Time,
     pub bytes: u64,
     /// The task's class. Classes are reference-counted, and the upload keeps this class alive.
-    pub class: u32,
+    pub class: ClassId,
     /// Whether the task may still be run a second time elsewhere (a speculative copy).
     pub may_copy: bool,
 }
@@ -95,7 +96,7 @@ pub(super) struct CategoryEstimate {
     inputs: Vec<FileRef>,
     /// The number of ready tasks.
     pub queued: u64,
-    pub by_site: SmallMap<u32, SiteWork>,
+    pub by_site: SmallMap<SiteIndex, SiteWork>,
     recent_runs: RecentRuns,
 }
 
@@ -167,28 +168,28 @@ impl Site {
 }
 
 impl Estimates {
-    pub fn site(&self, number: u32) -> &Site {
-        &self.sites[number as usize]
+    pub fn site(&self, index: SiteIndex) -> &Site {
+        &self.sites[index]
     }
 
-    pub fn cpus_of(&mut self, site: u32) -> &mut CpuSpeed {
-        &mut self.sites[site as usize].cpus
+    pub fn cpus_of(&mut self, site: SiteIndex) -> &mut CpuSpeed {
+        &mut self.sites[site].cpus
     }
 
-    /// Adds a child, and returns the number of its site.
-    pub fn add_child(&mut self, site: &str) -> u32 {
-        let number = *self.by_name.entry(site.to_owned()).or_insert_with(|| {
-            self.sites.push(Site::default());
-            self.sites.len() as u32 - 1
-        });
-        let site = &mut self.sites[number as usize];
+    /// Adds a child, and returns the index of its site.
+    pub fn add_child(&mut self, site: &str) -> SiteIndex {
+        let index = *self
+            .by_name
+            .entry(site.to_owned())
+            .or_insert_with(|| self.sites.push(Site::default()));
+        let site = &mut self.sites[index];
         self.site_count += u32::from(site.child_count == 0);
         site.child_count += 1;
-        number
+        index
     }
 
-    pub fn remove_child(&mut self, site: u32) {
-        let site = &mut self.sites[site as usize];
+    pub fn remove_child(&mut self, site: SiteIndex) {
+        let site = &mut self.sites[site];
         site.child_count -= 1;
         if site.child_count == 0 {
             self.site_count -= 1;
@@ -197,25 +198,25 @@ impl Estimates {
     }
 
     /// Resets the measurements of a site's link after an outage.
-    pub fn restart_link(&mut self, now: Time, site: u32) {
-        let site = &mut self.sites[site as usize];
+    pub fn restart_link(&mut self, now: Time, site: SiteIndex) {
+        let site = &mut self.sites[site];
         site.download.restart(now);
         site.upload.restart(now);
     }
 
-    pub fn add_file(&mut self, site: u32, file: FileRef) {
+    pub fn add_file(&mut self, site: SiteIndex, file: FileRef) {
         if is_large(&file) {
-            self.sites[site as usize].files.insert(file, FILES_MAX);
+            self.sites[site].files.insert(file, FILES_MAX);
         }
     }
 
-    pub fn remove_file(&mut self, site: u32, file: FileRef) {
-        self.sites[site as usize].files.remove(file);
+    pub fn remove_file(&mut self, site: SiteIndex, file: FileRef) {
+        self.sites[site].files.remove(file);
     }
 
     /// Starts tracking the downloads of a new lease, if its site lacks a large input.
-    pub fn begin_fetch(&mut self, now: Time, task: u32, child: &Child, inputs: &[FileRef]) {
-        let site = &mut self.sites[child.site_number as usize];
+    pub fn begin_fetch(&mut self, now: Time, task: TaskIndex, child: &Child, inputs: &[FileRef]) {
+        let site = &mut self.sites[child.site_index];
         let mut awaited = Vec::from_iter(site.missing(inputs));
         if awaited.is_empty() {
             return;
@@ -232,16 +233,16 @@ impl Estimates {
         let inputs = inputs.iter().copied().filter(is_large).collect();
         self.fetches.insert(
             task,
-            Fetch { site: child.site_number, since: now, inputs, awaited, is_recalled: false },
+            Fetch { site: child.site_index, since: now, inputs, awaited, is_recalled: false },
         );
     }
 
     /// Notes that the inputs of a lease have arrived.
-    pub fn finish_fetch(&mut self, now: Time, task: u32) {
+    pub fn finish_fetch(&mut self, now: Time, task: TaskIndex) {
         let Some(fetch) = self.fetches.remove(&task) else {
             return;
         };
-        let site = &mut self.sites[fetch.site as usize];
+        let site = &mut self.sites[fetch.site];
         for file in fetch.inputs {
             site.files.insert(file, FILES_MAX);
             if site.awaited.remove(&file_prefix(file)).is_some() {
@@ -251,18 +252,18 @@ impl Estimates {
     }
 
     /// Stops tracking a lease whose inputs may not have arrived.
-    pub fn abandon_fetch(&mut self, now: Time, task: u32) {
+    pub fn abandon_fetch(&mut self, now: Time, task: TaskIndex) {
         self.stop_measuring(now, task);
         self.fetches.remove(&task);
     }
 
     /// Stops using a lease's download to measure the site's link. The fetch stays tracked, so that
     /// the task can still be taken back if it has waited too long.
-    pub fn stop_measuring(&mut self, now: Time, task: u32) {
+    pub fn stop_measuring(&mut self, now: Time, task: TaskIndex) {
         let Some(fetch) = self.fetches.get_mut(&task) else {
             return;
         };
-        let site = &mut self.sites[fetch.site as usize];
+        let site = &mut self.sites[fetch.site];
         for file in std::mem::take(&mut fetch.awaited) {
             match site.awaited.remove(&file_prefix(file)) {
                 Some(1) => site.download.abandon(now, file.bytes),
@@ -277,7 +278,7 @@ impl Estimates {
         &mut self,
         now: Time,
         task: TaskKey,
-        site: u32,
+        site: SiteIndex,
         category: &mut CategoryEstimate,
         run_time: Span,
     ) {
@@ -321,7 +322,7 @@ impl Estimates {
         &mut self,
         now: Time,
         task: TaskKey,
-        site: u32,
+        site: SiteIndex,
         category: &CategoryEstimate,
         run_time: Span,
     ) -> bool {
@@ -362,7 +363,7 @@ impl Estimates {
 
 impl Scheduler {
     /// Estimates the turnaround of a new task at a site, excluding the download of its inputs.
-    pub(super) fn turnaround(&self, class: u32, site: u32) -> Turnaround {
+    pub(super) fn turnaround(&self, class: ClassId, site: SiteIndex) -> Turnaround {
         let task = self.typical_task(class);
         let work = self.work_at(class, site);
         let site = self.estimates.site(site);
@@ -395,7 +396,7 @@ impl Scheduler {
 
     /// Returns the time between two results if a site runs a class in `slots` slots. The bottleneck
     /// is either the slots or the upload link.
-    pub(super) fn result_interval(&self, class: u32, site: u32, slots: u64) -> Span {
+    pub(super) fn result_interval(&self, class: ClassId, site: SiteIndex, slots: u64) -> Span {
         let task = self.typical_task(class);
         let measured = self.estimates.site(site);
         let slowdown = measured.cpus.slowdown(self.work_at(class, site).compared_runs);
@@ -406,7 +407,7 @@ impl Scheduler {
     }
 
     /// Estimates the turnaround of a class's next task, including the download of its inputs.
-    pub(super) fn turnaround_with_inputs(&self, class: u32, site: u32) -> Turnaround {
+    pub(super) fn turnaround_with_inputs(&self, class: ClassId, site: SiteIndex) -> Turnaround {
         let download = self.download_time(class, site);
         let rest = self.turnaround(class, site);
         Turnaround { usual: download + rest.usual, long: download + rest.long }
@@ -414,7 +415,7 @@ impl Scheduler {
 
     /// Returns the time in which a site would download the inputs of a class's next task.
     /// An untried link counts as fast, so that it gets a task and is measured.
-    pub(super) fn download_time(&self, class: u32, site: u32) -> Span {
+    pub(super) fn download_time(&self, class: ClassId, site: SiteIndex) -> Span {
         let category = self.categories.get(self.classes.get(class).category);
         let site = self.estimates.site(site);
         let inputs = &category.estimate.inputs;
@@ -424,29 +425,29 @@ impl Scheduler {
         site.download_time(self.now, inputs, 0)
     }
 
-    pub(super) fn has_slow_cpus(&self, class: u32, site: u32) -> bool {
+    pub(super) fn has_slow_cpus(&self, class: ClassId, site: SiteIndex) -> bool {
         let compared_runs = self.work_at(class, site).compared_runs;
         self.estimates.site(site).cpus.slowdown(compared_runs) > 0
     }
 
-    pub(super) fn typical_task(&self, class: u32) -> TypicalTask {
+    pub(super) fn typical_task(&self, class: ClassId) -> TypicalTask {
         let category_typical =
             self.categories.get(self.classes.get(class).category).estimate.typical;
         if category_typical.samples > 0 { category_typical } else { self.estimates.fallback_task }
     }
 
-    pub(super) fn work_at(&self, class: u32, site: u32) -> SiteWork {
+    pub(super) fn work_at(&self, class: ClassId, site: SiteIndex) -> SiteWork {
         let category = self.categories.get(self.classes.get(class).category);
         category.estimate.by_site.get(site).copied().unwrap_or_default()
     }
 
     /// Returns the `SiteWork` for a class's category at a child's site, and marks it as active now.
-    pub(super) fn touch_work(&mut self, class: u32, child: u32) -> &mut SiteWork {
+    pub(super) fn touch_work(&mut self, class: ClassId, child: ChildIndex) -> &mut SiteWork {
         let category = self.categories.get_mut(self.classes.get(class).category);
         let work = category
             .estimate
             .by_site
-            .or_insert_with(self.children.get(child).site_number, SiteWork::default);
+            .or_insert_with(self.children.get(child).site_index, SiteWork::default);
         work.active_at = self.now;
         work
     }
@@ -457,7 +458,7 @@ impl Scheduler {
     }
 
     /// Sets the inputs that subsequent estimates for this class assume.
-    pub(super) fn set_assumed_inputs(&mut self, class: u32, inputs: &[FileRef]) {
+    pub(super) fn set_assumed_inputs(&mut self, class: ClassId, inputs: &[FileRef]) {
         if self.estimates.site_count > 1 {
             let category = self.categories.get_mut(self.classes.get(class).category);
             category.estimate.inputs.clear();
@@ -490,8 +491,8 @@ impl Scheduler {
         typical.output_bytes = moving_mean(typical.output_bytes, bytes, typical.samples.min(7) + 1);
         if bytes > 0 {
             self.abandon_upload(key);
-            let site = self.children.get(child).site_number;
-            self.estimates.sites[site as usize].upload.begin(self.now, bytes);
+            let site = self.children.get(child).site_index;
+            self.estimates.sites[site].upload.begin(self.now, bytes);
             self.classes.add_reference(class);
             let may_copy = self.classes.get(class).spec.has_speculation;
             self.estimates
@@ -513,8 +514,8 @@ impl Scheduler {
 
     fn end_upload(&mut self, key: TaskKey, end: fn(&mut LinkRate, Time, u64)) {
         if let Some(upload) = self.estimates.uploads.remove(&key) {
-            end(&mut self.estimates.sites[upload.site as usize].upload, self.now, upload.bytes);
-            self.release_class(ClassId(upload.class));
+            end(&mut self.estimates.sites[upload.site].upload, self.now, upload.bytes);
+            self.release_class(upload.class);
             self.slow_sites.review_now(self.now);
         }
     }

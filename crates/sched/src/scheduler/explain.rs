@@ -10,10 +10,11 @@ use muster_proto::fit::Request;
 use muster_proto::reason::TasksAhead;
 use muster_proto::{Capabilities, Resources, TaskKey, Time};
 
-use super::Scheduler;
 use super::child::Child;
 use super::eligibility::Ineligible;
+use super::indices::{ChildIndex, TaskIndex};
 use super::task_table::SchedulingState;
+use super::{ClassId, Scheduler};
 
 /// The reason why a ready task is not placed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,11 +159,11 @@ impl Scheduler {
     pub fn tasks_by_person(&self) -> BTreeMap<&str, SubmitterTasks> {
         let waiting_by_class = self.waiting_at_children();
         let mut people: BTreeMap<&str, SubmitterTasks> = BTreeMap::new();
-        for (number, class) in
+        for (class_id, class) in
             self.classes.iter().filter(|(_, class)| class.queue.length > 0 || class.leased > 0)
         {
             let waiting_at_children =
-                waiting_by_class.get(&number).map_or(0, |count| class.leased.min(*count));
+                waiting_by_class.get(&class_id).map_or(0, |count| class.leased.min(*count));
             let SubmitterTasks { queued, running } =
                 people.entry(&class.spec.submitter).or_default();
             *queued += u64::from(class.queue.length + waiting_at_children);
@@ -178,22 +179,22 @@ impl Scheduler {
         let SchedulingState::Ready { .. } = self.tasks.get(task).state else {
             return None;
         };
-        let number = self.tasks.get(task).class;
-        let spec = &self.classes.get(number).spec;
+        let class_id = self.tasks.get(task).class;
+        let spec = &self.classes.get(class_id).spec;
         if self.project_resources.blocking_limit(&spec.project_resources)
             == Some(WaitReason::ProjectHasTooFew)
         {
             return Some(WaitReason::ProjectHasTooFew);
         }
         if let Some(reason) =
-            self.explain_ineligibility(number).or_else(|| self.blocking_limit(number))
+            self.explain_ineligibility(class_id).or_else(|| self.blocking_limit(class_id))
         {
             return Some(reason);
         }
         let is_idle_slow_site = |child: &Child| {
             self.slow_sites.is_held(child.id)
                 && child.unleased().holds(&spec.request)
-                && self.could_run(number, child)
+                && self.could_run(class_id, child)
         };
         if self.children.iter().any(is_idle_slow_site) {
             return Some(WaitReason::FasterSite);
@@ -209,7 +210,7 @@ impl Scheduler {
     /// Returns why no child may run a class, based on the child that comes closest. `Ineligible`
     /// sorts in the order in which the rules are checked, so the greatest value belongs to the
     /// child that passed the most rules.
-    fn explain_ineligibility(&self, class: u32) -> Option<WaitReason> {
+    fn explain_ineligibility(&self, class: ClassId) -> Option<WaitReason> {
         let request = &self.classes.get(class).spec.request;
         let placeable = || self.children.iter().filter(|child| child.is_placeable());
         let mut closest_miss = None;
@@ -245,11 +246,10 @@ impl Scheduler {
     ///
     /// Classes that need scarce workers (a lower `supply`) are served first, so classes with a
     /// higher `supply` than the task's do not count.
-    fn tasks_ahead(&self, task: u32) -> TasksAhead {
+    fn tasks_ahead(&self, task: TaskIndex) -> TasksAhead {
         let task_class = self.classes.get(self.tasks.get(task).class);
         let mut ahead = TasksAhead::default();
         for rank in self.order.open().iter().filter(|rank| {
-            // `master` and `project_share` both hold a project's index.
             rank.master == task_class.project_share && rank.supply <= task_class.supply
         }) {
             let queue = &self.classes.get(rank.class).queue;
@@ -268,11 +268,11 @@ impl Scheduler {
     }
 
     /// Returns why all the `fitting` children refuse a class.
-    fn explain_refusal(&self, number: u32, fitting: &[&Child]) -> WaitReason {
-        let class = self.classes.get(number);
+    fn explain_refusal(&self, class_id: ClassId, fitting: &[&Child]) -> WaitReason {
+        let class = self.classes.get(class_id);
         let missing = fitting.iter().map(|child| class.needs.without(child.capabilities));
         let missing: Capabilities = missing.collect();
-        let retry_times = fitting.iter().filter_map(|child| Self::failing_until(number, child));
+        let retry_times = fitting.iter().filter_map(|child| Self::failing_until(class_id, child));
         if let Some(until) = retry_times.min() {
             WaitReason::HostsFail { until }
         } else if missing != Capabilities::NONE {
@@ -303,8 +303,8 @@ impl Scheduler {
 
     /// Whether a name from `--exclude` matches a child.
     pub fn is_excluded(&self, child: super::ChildId, excluded: &[String]) -> bool {
-        let number = self.children.find(child);
-        number.is_some_and(|number| self.children.get(number).has_name_among(excluded))
+        let index = self.children.find(child);
+        index.is_some_and(|index| self.children.get(index).has_name_among(excluded))
     }
 
     /// Returns the workers that have counted resources, across all children.
@@ -316,9 +316,9 @@ impl Scheduler {
 
     /// Returns the earliest end of a quarantine among the children that `request` fits.
     fn first_quarantine_end(&self, request: &Request) -> Option<Time> {
-        let fits = |number: &u32| self.children.get(*number).slots(request) > 0;
+        let fits = |index: &ChildIndex| self.children.get(*index).slots(request) > 0;
         let mut quarantined = self.quarantined.iter();
-        quarantined.find(|(_, number)| fits(number)).map(|(until, _)| *until)
+        quarantined.find(|(_, index)| fits(index)).map(|(until, _)| *until)
     }
 }
 

@@ -8,12 +8,12 @@ use muster_proto::task::FileRef;
 use rustc_hash::FxHashMap;
 
 use super::child::file_prefix;
+use super::indices::{SubmitterIndex, TaskIndex};
 
 /// Identifies a group. Its tasks have the same submitter, priority and largest input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct GroupKey {
-    /// The index of the person who submitted the tasks.
-    pub person: u32,
+    pub person: SubmitterIndex,
     pub priority: Reverse<i32>,
     /// The first eight bytes of the file's digest.
     pub file: u64,
@@ -25,15 +25,15 @@ pub(super) struct Group {
     pub bytes: u64,
     /// The number of tasks in the group.
     task_count: u32,
-    /// The waiting tasks, as `(queue position, task index)`.
-    waiting: BTreeSet<(u64, u32)>,
+    /// The waiting tasks, by queue position.
+    waiting: BTreeSet<(u64, TaskIndex)>,
     /// The number of leased tasks.
     pub leased: u32,
 }
 
 impl Group {
     /// Returns the group's first waiting task.
-    pub fn first(&self) -> Option<u32> {
+    pub fn first(&self) -> Option<TaskIndex> {
         self.waiting.first().map(|(_, task)| *task)
     }
 }
@@ -42,7 +42,7 @@ impl Group {
 /// to leased tasks comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct GroupRank {
-    person: u32,
+    person: SubmitterIndex,
     priority: Reverse<i32>,
     waiting_per_lease: Reverse<u64>,
     /// The queue position of the group's first waiting task, which breaks ties.
@@ -55,31 +55,31 @@ struct GroupRank {
 pub(super) struct FileGroups {
     groups: FxHashMap<GroupKey, Group>,
     /// Each grouped task's group and queue position.
-    by_task: FxHashMap<u32, (GroupKey, u64)>,
+    by_task: FxHashMap<TaskIndex, (GroupKey, u64)>,
     /// The ranks of the groups that have waiting tasks.
     order: BTreeSet<GroupRank>,
     /// Tasks that were queued since the last call of [`FileGroups::take_uninspected`].
-    uninspected: Vec<u32>,
+    uninspected: Vec<TaskIndex>,
 }
 
 impl FileGroups {
     /// Records a waiting task whose inputs have yet to be inspected.
-    pub fn note_uninspected(&mut self, task: u32) {
+    pub fn note_uninspected(&mut self, task: TaskIndex) {
         self.uninspected.push(task);
     }
 
     /// Removes and returns the tasks whose inputs have yet to be inspected. Some entries may be
     /// stale, because the task was removed or its index reused.
-    pub fn take_uninspected(&mut self) -> Vec<u32> {
+    pub fn take_uninspected(&mut self) -> Vec<TaskIndex> {
         std::mem::take(&mut self.uninspected)
     }
 
     /// Adds a waiting task to its group, if its largest input has at least `LARGE_BYTES_MIN`.
     pub fn add(
         &mut self,
-        task: u32,
+        task: TaskIndex,
         position: u64,
-        person: u32,
+        person: SubmitterIndex,
         priority: Reverse<i32>,
         inputs: &[FileRef],
     ) {
@@ -103,12 +103,12 @@ impl FileGroups {
     }
 
     /// The group of a task, if it is in one.
-    pub fn key_of(&self, task: u32) -> Option<GroupKey> {
+    pub fn key_of(&self, task: TaskIndex) -> Option<GroupKey> {
         self.by_task.get(&task).map(|(key, _)| *key)
     }
 
     /// Whether other tasks have the same large input as this task.
-    pub fn is_shared(&self, task: u32) -> bool {
+    pub fn is_shared(&self, task: TaskIndex) -> bool {
         self.key_of(task).and_then(|key| self.get(&key)).is_some_and(|group| group.task_count > 1)
     }
 
@@ -135,7 +135,7 @@ impl FileGroups {
     }
 
     /// Notes that a task has left its queue.
-    pub fn leave_queue(&mut self, task: u32) {
+    pub fn leave_queue(&mut self, task: TaskIndex) {
         if let Some((key, position)) = self.by_task.get(&task).copied() {
             self.change(key, |group| {
                 group.waiting.remove(&(position, task));
@@ -144,21 +144,21 @@ impl FileGroups {
     }
 
     /// Records that a task was leased.
-    pub fn begin_lease(&mut self, task: u32) {
+    pub fn begin_lease(&mut self, task: TaskIndex) {
         if let Some(key) = self.key_of(task) {
             self.change(key, |group| group.leased += 1);
         }
     }
 
     /// Records the end of a task's lease. Returns the task's group, if it has one.
-    pub fn end_lease(&mut self, task: u32) -> Option<GroupKey> {
+    pub fn end_lease(&mut self, task: TaskIndex) -> Option<GroupKey> {
         let key = self.key_of(task)?;
         self.change(key, |group| group.leased -= 1);
         Some(key)
     }
 
     /// Removes a task from its group. The task must be neither queued nor leased.
-    pub fn forget(&mut self, task: u32) {
+    pub fn forget(&mut self, task: TaskIndex) {
         if let Some((key, _)) = self.by_task.remove(&task) {
             self.change(key, |group| group.task_count -= 1);
         }

@@ -20,6 +20,8 @@ use muster_proto::wire::{Backlog, FreeShape};
 use muster_proto::{MasterId, Span, TaskKey};
 
 use super::child::Child;
+use super::indices::{ChildIndex, SubmitterIndex};
+use super::ladder::StepId;
 use super::resource_sum::ResourceSum;
 use super::{ChildId, ChildKind, ClassId, Scheduler};
 use crate::SmallMap;
@@ -95,8 +97,8 @@ pub(super) struct SiteReport {
     /// The tasks that wait for a slot at the site.
     pub waiting: BTreeMap<MasterId, Vec<TaskKey>>,
     /// For each person, the master of their tasks in `waiting`, and the resources that these tasks
-    /// request in total. The key is the person's index in the table of fair shares.
-    pub waiting_by_person: BTreeMap<u32, (MasterId, ResourceSum)>,
+    /// request in total.
+    pub waiting_by_person: BTreeMap<SubmitterIndex, (MasterId, ResourceSum)>,
     /// False if the foreman runs an earlier release that reports only its number of free cores.
     /// These cores are then treated as one shape with unlimited memory.
     pub has_shapes: bool,
@@ -105,20 +107,20 @@ pub(super) struct SiteReport {
     /// The reported shapes, minus the tasks in `leased_since_report`.
     free: FreeShapes,
     /// The number of leases begun since the report, by class.
-    leased_since_report: SmallMap<u32, u32>,
+    leased_since_report: SmallMap<ClassId, u32>,
     /// The steps of each master whose tasks cannot use the free shapes, for example because the
     /// tasks need a feature that the free workers lack.
-    unfit_steps: BTreeSet<(MasterId, u32)>,
+    unfit_steps: BTreeSet<(MasterId, StepId)>,
 }
 
 impl SiteReport {
-    pub fn begin_lease(&mut self, class: u32, request: &Request) {
+    pub fn begin_lease(&mut self, class: ClassId, request: &Request) {
         if self.free.take(request) {
             *self.leased_since_report.or_insert_with(class, || 0) += 1;
         }
     }
 
-    pub fn end_lease(&mut self, class: u32, request: &Request) {
+    pub fn end_lease(&mut self, class: ClassId, request: &Request) {
         if let Some(count @ 1..) = self.leased_since_report.get_mut(class) {
             *count -= 1;
             self.free.add(ResourceSum::of(request), 1);
@@ -134,7 +136,7 @@ impl Scheduler {
     /// Applies a foreman's report for one master. `unfit` lists the classes that, according to the
     /// report, cannot use the free shapes.
     pub fn set_backlog(&mut self, child: ChildId, frame: &Backlog, unfit: &[ClassId]) {
-        let Some(number) = self.children.find(child) else {
+        let Some(index) = self.children.find(child) else {
             return;
         };
         let mut free = FreeShapes::default();
@@ -143,13 +145,13 @@ impl Scheduler {
         }
         let master = frame.master;
         let keys = frame.tasks.iter().map(|&task| TaskKey { master, task });
-        let tasks = Vec::from_iter(keys.filter_map(|key| self.task_at(key, number)));
+        let tasks = Vec::from_iter(keys.filter_map(|key| self.task_at(key, index)));
         for task in &tasks {
             // Stop timing this task's download, because its wait for a slot would distort the
             // link's measured speed.
             self.estimates.stop_measuring(self.now, *task);
         }
-        let report = self.children.get_mut(number).report.get_or_insert_default();
+        let report = self.children.get_mut(index).report.get_or_insert_default();
         let waiting_classes =
             tasks.iter().map(|task| self.classes.get(self.tasks.get(*task).class));
         report.waiting_by_person.retain(|_, (owner, _)| *owner != master);
@@ -161,7 +163,7 @@ impl Scheduler {
         // A task that waits although it fits a free shape evidently cannot use that shape.
         let all_unfit = waiting_classes
             .filter(|class| free.holds(&class.spec.request))
-            .chain(unfit.iter().map(|class| self.classes.get(class.0)));
+            .chain(unfit.iter().map(|class| self.classes.get(*class)));
         report.unfit_steps.retain(|(owner, _)| *owner != master);
         report.unfit_steps.extend(all_unfit.map(|class| (master, class.step)));
         (report.free, report.leased_since_report) = (free, SmallMap::new());
@@ -173,7 +175,7 @@ impl Scheduler {
         } else {
             self.backlogged_foremen.insert(child);
             if !report.free.is_empty() {
-                self.children.mark_changed(number);
+                self.children.mark_changed(index);
             }
         }
     }
@@ -209,15 +211,15 @@ impl Scheduler {
             combined.add(shape, *count);
         }
         let unfit = classes.take_while(|_| !combined.is_empty()).filter(|class| {
-            combined.holds(&self.classes.get(class.0).spec.request)
-                && free_children.iter().all(|(child, _)| self.startable_at(class.0, *child) == 0)
+            combined.holds(&self.classes.get(*class).spec.request)
+                && free_children.iter().all(|(child, _)| self.startable_at(*class, *child) == 0)
         });
         let unfit = unfit.collect();
         (combined, unfit)
     }
 
     /// Returns the index and the free shapes of each unreserved child that can be given work.
-    pub(super) fn open_children_with_shapes(&self) -> Vec<(u32, FreeShapes)> {
+    pub(super) fn open_children_with_shapes(&self) -> Vec<(ChildIndex, FreeShapes)> {
         let with_shapes = |child: &Child| {
             let mut free = FreeShapes::default();
             match &child.report {
@@ -225,8 +227,8 @@ impl Scheduler {
                 None => free.add(child.unleased(), 1),
             }
             let is_open = !free.is_empty() && child.is_placeable() && !child.is_retiring;
-            (is_open && self.reservations.class_at(child.number).is_none())
-                .then_some((child.number, free))
+            (is_open && self.reservations.class_at(child.index).is_none())
+                .then_some((child.index, free))
         };
         if self.may_have_free_cores() {
             self.children.iter().filter_map(with_shapes).collect()
@@ -261,7 +263,7 @@ impl Scheduler {
     }
 
     /// Returns how many tasks of a class could start immediately at a child.
-    pub(super) fn startable_at(&mut self, class: u32, child: u32) -> u32 {
+    pub(super) fn startable_at(&mut self, class: ClassId, child: ChildIndex) -> u32 {
         if !self.could_run(class, self.children.get(child)) {
             return 0;
         }
@@ -277,7 +279,7 @@ impl Scheduler {
     /// Whether a site would start a task although all its resources are leased. For example, if the
     /// leased tasks all wait for the few workers with some feature, the site's other workers are
     /// idle.
-    pub(super) fn has_unused_slot(&mut self, class: u32, child: u32) -> bool {
+    pub(super) fn has_unused_slot(&mut self, class: ClassId, child: ChildIndex) -> bool {
         self.children.get(child).has_backlog() && self.reported_slots(class, child) > Some(0) && {
             let child = self.children.get_mut(child);
             let request = &self.classes.get(class).spec.request;
@@ -287,21 +289,21 @@ impl Scheduler {
     }
 
     /// Whether a child is a site that reports no free slot for the class.
-    pub(super) fn is_full_site(&self, class: u32, child: u32) -> bool {
+    pub(super) fn is_full_site(&self, class: ClassId, child: ChildIndex) -> bool {
         self.reported_slots(class, child) == Some(0)
     }
 
     /// Whether any worker below this scheduler may have a free core.
     pub fn may_have_free_cores(&self) -> bool {
         let sites = self.backlogged_foremen.iter().filter_map(|id| self.children.find(*id));
-        let mut reports = sites.filter_map(|number| self.children.get(number).report.as_ref());
+        let mut reports = sites.filter_map(|index| self.children.get(index).report.as_ref());
         self.total_resources.cores_milli > self.classes.projects.used_cores_milli()
             || reports.any(|report| !report.free.is_empty())
     }
 
     /// Discards a foreman's report after its link was lost.
-    pub(super) fn forget_report(&mut self, number: u32) {
-        let child = self.children.get_mut(number);
+    pub(super) fn forget_report(&mut self, index: ChildIndex) {
+        let child = self.children.get_mut(index);
         if child.kind == ChildKind::Foreman {
             child.report = None;
             // A foreman counts as backlogged until it reports otherwise.
@@ -311,7 +313,7 @@ impl Scheduler {
 
     /// Returns how many tasks of a class fit a foreman's free shapes, or `None` if there is no
     /// report.
-    fn reported_slots(&self, class: u32, child: u32) -> Option<u32> {
+    fn reported_slots(&self, class: ClassId, child: ChildIndex) -> Option<u32> {
         let report = self.children.get(child).report.as_ref()?;
         let class = self.classes.get(class);
         let is_unfit = report.unfit_steps.contains(&(class.spec.owner, class.step));

@@ -35,7 +35,8 @@ use muster_proto::{MasterId, Span, TaskKey, Time};
 
 use self::symptom::{Symptom, symptom_of_failure};
 use super::child::Child;
-use super::{ChildId, ChildKind, Scheduler};
+use super::indices::{CategoryIndex, ChildIndex, TaskIndex};
+use super::{ChildId, ChildKind, ClassId, Scheduler};
 
 /// A finished attempt, as input to `Scheduler::judge_host`.
 #[derive(Clone, Copy, Debug)]
@@ -114,9 +115,9 @@ pub(super) struct HostFaults {
     exclusions: BTreeSet<HostExclusion>,
     /// The sites that could start more workers. Entries may be stale.
     pool_sites: BTreeSet<ChildId>,
-    /// `(deadline, class)` for each class that waits for a site in `pool_sites` to start its first
-    /// worker. The class may no longer exist.
-    site_waits: BTreeSet<(Time, u32)>,
+    /// The deadline of each class that waits for a site in `pool_sites` to start its first worker.
+    /// The class may no longer exist.
+    site_waits: BTreeSet<(Time, ClassId)>,
     /// Whether an exclusion or a site wait has ended since the last call of `end_host_exclusions`.
     has_lifted_exclusion: bool,
     /// The latest failures, oldest first. They outlive their classes, for `muster status`.
@@ -128,7 +129,7 @@ pub(super) struct HostFaults {
 struct HostExclusion {
     until: Time,
     child: ChildId,
-    class: u32,
+    class: ClassId,
 }
 
 #[derive(Debug, Default)]
@@ -142,7 +143,7 @@ struct MovedTask {
 struct FailureReport {
     child: ChildId,
     owner: MasterId,
-    category: u32,
+    category: CategoryIndex,
     at: Time,
     /// Whether the status shows this report, because the host is excluded or its fault is proven.
     is_shown: bool,
@@ -163,8 +164,8 @@ enum Prospect {
 /// A class and a child, which together identify a `HostRecord`.
 #[derive(Clone, Copy)]
 struct ClassAtChild {
-    class: u32,
-    child: u32,
+    class: ClassId,
+    child: ChildIndex,
 }
 
 impl Scheduler {
@@ -245,12 +246,12 @@ impl Scheduler {
     }
 
     /// Returns the end of a child's exclusion, if a class fails there.
-    pub(super) fn failing_until(class: u32, child: &Child) -> Option<Time> {
+    pub(super) fn failing_until(class: ClassId, child: &Child) -> Option<Time> {
         child.host_records.get(class)?.excluded_until
     }
 
     /// Notes that a child has refused a class after its last offer.
-    pub(super) fn count_refusal(&mut self, class: u32, child: u32) {
+    pub(super) fn count_refusal(&mut self, class: ClassId, child: ChildIndex) {
         let record = self.record(ClassAtChild { class, child });
         record.refusals = record.refusals.saturating_add(1);
     }
@@ -266,13 +267,13 @@ impl Scheduler {
 
     /// Returns whether it is worth waiting for another site: one that has no workers yet, can start
     /// some, and has not failed this class.
-    fn awaits_site(&self, class: u32) -> bool {
+    fn awaits_site(&self, class: ClassId) -> bool {
         let until = self.classes.get(class).awaits_site_until;
         if until.is_some_and(|until| until <= self.now) {
             return false;
         }
-        let numbers = (self.host_faults.pool_sites.iter()).filter_map(|id| self.children.find(*id));
-        numbers.map(|number| self.children.get(number)).any(|site| {
+        let indices = (self.host_faults.pool_sites.iter()).filter_map(|id| self.children.find(*id));
+        indices.map(|index| self.children.get(index)).any(|site| {
             site.shapes.is_empty()
                 && !site.is_paused
                 && site.host_records.get(class).is_none_or(|record| record.failures == 0)
@@ -281,7 +282,7 @@ impl Scheduler {
     }
 
     /// Returns the children at which no worker should start for a class, because it fails there.
-    pub(super) fn failing_children(&self, class: u32) -> impl Iterator<Item = &Child> {
+    pub(super) fn failing_children(&self, class: ClassId) -> impl Iterator<Item = &Child> {
         // While the class waits for another site, also list the children that have too few failures
         // to be excluded. Moved tasks avoid these children too. If the list left them out, the
         // pools might count on them and start no worker for the moved tasks.
@@ -302,7 +303,7 @@ impl Scheduler {
     }
 
     /// Whether a task avoids a child, because the task was moved and a better child exists.
-    pub(super) fn prefers_other_host(&self, task: u32, child: u32) -> bool {
+    pub(super) fn prefers_other_host(&self, task: TaskIndex, child: ChildIndex) -> bool {
         let entry = self.tasks.get(task);
         let Some(moved) = self.host_faults.moved_tasks.get(&entry.key) else {
             return false;
@@ -318,7 +319,7 @@ impl Scheduler {
         self.children.iter().any(|other| {
             prospect_of(entry.class, other, moved) < prospect
                 && self.could_run(entry.class, other)
-                && !self.is_too_large(task, other.number)
+                && !self.is_too_large(task, other.index)
         })
     }
 
@@ -344,7 +345,7 @@ impl Scheduler {
         {
             self.host_faults.site_waits.pop_first();
             self.host_faults.has_lifted_exclusion = true;
-            for child in self.children.numbers() {
+            for child in self.children.indices() {
                 let record = self.children.get(child).host_records.get(class);
                 if record.is_some_and(|record| !record.is_proven) {
                     self.lift_exclusion(ClassAtChild { class, child });
@@ -365,7 +366,7 @@ impl Scheduler {
             .map(|at| Deadline { at, why: "a host at which tasks have failed is tried again" })
     }
 
-    fn symptom_of(&self, class: u32, run: HostRun<'_>) -> Symptom {
+    fn symptom_of(&self, class: ClassId, run: HostRun<'_>) -> Symptom {
         let Err(failure) = &run.ran.result else {
             return Symptom::Works;
         };
@@ -473,7 +474,7 @@ impl Scheduler {
         is_given
     }
 
-    fn note_tried(&mut self, key: TaskKey, child: u32) {
+    fn note_tried(&mut self, key: TaskKey, child: ChildIndex) {
         let child = self.children.get(child);
         let host = (child.id, child.host_id);
         let moved = self.moved_task(key);
@@ -527,7 +528,7 @@ impl Scheduler {
             // Cache the conclusion, because the search visits every child and should not run for
             // each failure.
             self.classes.get_mut(class).fails_everywhere_until = now + SEARCH_INTERVAL;
-            for child in self.children.numbers() {
+            for child in self.children.indices() {
                 let record = self.children.get(child).host_records.get(class);
                 if record.is_some_and(|record| !record.is_proven) {
                     self.clear_suspicion(ClassAtChild { class, child });
@@ -539,12 +540,12 @@ impl Scheduler {
 
     /// Returns the other sites at which the class is failing, but which are still trying further
     /// hosts.
-    fn undecided_sites(&self, current: ClassAtChild) -> Vec<u32> {
+    fn undecided_sites(&self, current: ClassAtChild) -> Vec<ChildIndex> {
         let class = current.class;
         let is_undecided = |record: &HostRecord| record.is_failing && !record.has_no_good_host;
-        let others = self.children.iter().filter(|other| other.number != current.child);
+        let others = self.children.iter().filter(|other| other.index != current.child);
         let sites = others.filter(|other| other.host_records.get(class).is_some_and(is_undecided));
-        sites.map(|site| site.number).collect()
+        sites.map(|site| site.index).collect()
     }
 
     /// Whether a host on which the task has not failed could run it.
@@ -555,7 +556,7 @@ impl Scheduler {
         let task = self.tasks.find(key);
         self.children.iter().any(|other| {
             other.host_id != failed_host_id
-                && !task.is_some_and(|task| self.is_too_large(task, other.number))
+                && !task.is_some_and(|task| self.is_too_large(task, other.index))
                 && tried_hosts.iter().all(|(_, host)| *host != other.host_id)
                 && self.could_run(pair.class, other)
         })
@@ -575,8 +576,8 @@ impl Scheduler {
         record.exclusions += 1;
         let class = pair.class;
         let host = self.children.get(pair.child).host_id;
-        for number in self.children.numbers() {
-            let child = self.children.get_mut(number);
+        for index in self.children.indices() {
+            let child = self.children.get_mut(index);
             if child.host_id == host {
                 child.excluded.insert(class);
                 let record = child.host_records.or_insert_with(class, HostRecord::default);
@@ -614,7 +615,7 @@ impl Scheduler {
     }
 
     /// Records that a moved task has succeeded, which proves that its earlier hosts were at fault.
-    fn prove_faults(&mut self, now: Time, key: TaskKey, class: u32) {
+    fn prove_faults(&mut self, now: Time, key: TaskKey, class: ClassId) {
         for pair in self.earlier_hosts(key, class) {
             let record = self.record(pair);
             let is_newly_proven = record.is_failing && record.has_no_good_host && !record.is_proven;
@@ -632,7 +633,7 @@ impl Scheduler {
 
     /// Clears the suspicion on a moved task's earlier hosts, because the task also fails on a good
     /// host.
-    fn clear_unproven_faults(&mut self, key: TaskKey, class: u32) {
+    fn clear_unproven_faults(&mut self, key: TaskKey, class: ClassId) {
         for pair in self.earlier_hosts(key, class) {
             let record = self.record(pair);
             if !record.is_proven {
@@ -644,7 +645,7 @@ impl Scheduler {
 
     /// Hides the unproven reports about a task's earlier hosts, because the task failed despite
     /// being moved.
-    fn withdraw_reports(&mut self, key: TaskKey, class: u32) {
+    fn withdraw_reports(&mut self, key: TaskKey, class: ClassId) {
         for pair in self.earlier_hosts(key, class) {
             if !self.record(pair).is_proven
                 && let Some(index) = self.find_report(pair)
@@ -662,11 +663,11 @@ impl Scheduler {
         }
     }
 
-    fn earlier_hosts(&self, key: TaskKey, class: u32) -> Vec<ClassAtChild> {
+    fn earlier_hosts(&self, key: TaskKey, class: ClassId) -> Vec<ClassAtChild> {
         let moved_task = self.host_faults.moved_tasks.get(&key).into_iter();
         let children = moved_task.flat_map(|moved| &moved.failed_on);
-        let child_numbers = children.filter_map(|(child, _)| self.children.find(*child));
-        child_numbers.map(|child| ClassAtChild { class, child }).collect()
+        let child_indices = children.filter_map(|(child, _)| self.children.find(*child));
+        child_indices.map(|child| ClassAtChild { class, child }).collect()
     }
 
     fn report_failure(&mut self, now: Time, pair: ClassAtChild, run: HostRun<'_>) {
@@ -726,7 +727,7 @@ impl Scheduler {
     }
 }
 
-fn prospect_of(class: u32, child: &Child, moved: &MovedTask) -> Prospect {
+fn prospect_of(class: ClassId, child: &Child, moved: &MovedTask) -> Prospect {
     let record = child.host_records.get(class).copied().unwrap_or_default();
     if record.refusals >= REFUSALS_MAX
         || moved.failed_on.iter().any(|(_, host)| *host == child.host_id)

@@ -8,9 +8,10 @@ use muster_proto::{Span, TaskKey};
 
 use super::child::Child;
 use super::child_table::ChildRef;
+use super::indices::{ChildIndex, TaskIndex};
 use super::placement::SlotKind;
 use super::task_table::SchedulingState;
-use super::{ChildId, Scheduler};
+use super::{ChildId, ClassId, Scheduler};
 
 /// A task's preference for or against a child. It lasts until the task's next lease.
 #[derive(Clone, Copy, Debug)]
@@ -70,14 +71,14 @@ impl Scheduler {
     /// Returns the tasks that a child is assumed to be running. The scheduler only counts how many
     /// tasks of each class are running, so it assumes that the oldest leases are the running ones.
     pub fn running_at(&self, child: ChildId) -> Vec<TaskKey> {
-        let child = self.children.find(child).map(|number| self.children.get(number));
+        let child = self.children.find(child).map(|index| self.children.get(index));
         let running = child.into_iter().flat_map(|child| self.running_leases(child));
         running.map(|task| self.tasks.get(task).key).collect()
     }
 
     /// Like [`Scheduler::running_at`], but returns indices into the task table.
-    pub(super) fn running_leases(&self, child: &Child) -> Vec<u32> {
-        let mut remaining_by_class: BTreeMap<u32, u32> = BTreeMap::new();
+    pub(super) fn running_leases(&self, child: &Child) -> Vec<TaskIndex> {
+        let mut remaining_by_class: BTreeMap<ClassId, u32> = BTreeMap::new();
         let mut running = Vec::new();
         for task in self.tasks.iter(&child.leases) {
             let class = self.tasks.get(task).class;
@@ -98,15 +99,19 @@ impl Scheduler {
     }
 
     /// Returns the child that a waiting task prefers, if the child has a free slot.
-    pub(super) fn preferred_child(&mut self, class: u32, task: u32) -> Option<u32> {
+    pub(super) fn preferred_child(
+        &mut self,
+        class: ClassId,
+        task: TaskIndex,
+    ) -> Option<ChildIndex> {
         let Affinity::Prefers(child) = self.affinities.get(&self.tasks.get(task).key)? else {
             return None;
         };
-        let number = self.children.find(*child)?;
-        let joined = self.children.get(number).join_order;
-        (self.could_run_task(task, number)
-            && self.has_slot(class, ChildRef { joined, number }, SlotKind::Running))
-        .then_some(number)
+        let index = self.children.find(*child)?;
+        let joined = self.children.get(index).join_order;
+        (self.could_run_task(task, index)
+            && self.has_slot(class, ChildRef { joined, index }, SlotKind::Running))
+        .then_some(index)
     }
 }
 

@@ -17,18 +17,22 @@ use super::class::ClassSpec;
 use super::scarcity::Supply;
 use super::service_order::Rank;
 
+/// Identifies a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct StepId(u32);
+
 /// Assigns a reference-counted id to each step.
 #[derive(Debug, Default)]
 pub(super) struct StepIds {
-    by_spec: BTreeMap<Arc<ClassSpec>, u32>,
+    by_spec: BTreeMap<Arc<ClassSpec>, StepId>,
     /// The rounded specification of each step, and its number of classes.
-    by_id: BTreeMap<u32, (Arc<ClassSpec>, u32)>,
+    by_id: BTreeMap<StepId, (Arc<ClassSpec>, u32)>,
     last_id: u32,
 }
 
 impl StepIds {
     /// Adds a class to its step, and returns the step's id.
-    pub fn acquire(&mut self, spec: &ClassSpec) -> u32 {
+    pub fn acquire(&mut self, spec: &ClassSpec) -> StepId {
         let mut rounded = spec.clone();
         let step = spec.size().step();
         (rounded.request.resources, rounded.policy.wall_max) = (step.resources, Some(step.time));
@@ -36,7 +40,7 @@ impl StepIds {
         let rounded = Arc::new(rounded);
         let id = *self.by_spec.entry(Arc::clone(&rounded)).or_insert_with(|| {
             self.last_id = self.last_id.wrapping_add(1);
-            self.last_id
+            StepId(self.last_id)
         });
         let (_, class_count) = self.by_id.entry(id).or_insert((rounded, 0));
         *class_count += 1;
@@ -44,7 +48,7 @@ impl StepIds {
     }
 
     /// Removes a class from its step.
-    pub fn release(&mut self, id: u32) {
+    pub fn release(&mut self, id: StepId) {
         if let Some((spec, class_count)) = self.by_id.get_mut(&id) {
             *class_count -= 1;
             if *class_count == 0 {
@@ -55,11 +59,10 @@ impl StepIds {
     }
 }
 
-/// The steps that have ready tasks. The key is `(supply, step id)`, where the supply says whether
-/// few or many workers can run the tasks. A class is identified by its `Rank`, its sort key in the
-/// scheduling order.
+/// The steps that have ready tasks. The supply says whether few or many workers can run the tasks.
+/// A class is identified by its `Rank`, its sort key in the scheduling order.
 #[derive(Debug, Default)]
-pub(super) struct Ladder(BTreeMap<(Supply, u32), Step>);
+pub(super) struct Ladder(BTreeMap<(Supply, StepId), Step>);
 
 /// The classes in one step. Classes with nearby queue positions form a block, keyed by `block_of`.
 #[derive(Debug, Default)]
@@ -144,6 +147,8 @@ mod tests {
     use muster_proto::{Resources, Span};
 
     use super::*;
+    use crate::ClassId;
+    use crate::scheduler::indices::{ProjectIndex, SubmitterIndex};
 
     #[test]
     fn the_index_finds_the_same_classes_as_a_scan() {
@@ -153,13 +158,13 @@ mod tests {
         for _ in 0..2_000 {
             let rank = Rank {
                 supply: Supply::Ample,
-                master: 0,
+                master: ProjectIndex(0),
                 priority: Reverse(0),
-                person: 0,
+                person: SubmitterIndex(0),
                 // Only 100 positions, so that ranks repeat, spread over 16 blocks.
                 position: 40 * rng.below(100),
-                class: 0,
-                step: 1,
+                class: ClassId(0),
+                step: StepId(1),
             };
             let [size, free] = [(); 2].map(|()| Size {
                 resources: Resources { memory_bytes: rng.below(100), ..Resources::cores(1) },

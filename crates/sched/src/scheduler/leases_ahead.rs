@@ -5,14 +5,15 @@
 use muster_proto::task::Algorithm;
 use muster_proto::{Capabilities, TaskKey};
 
+use super::indices::ChildIndex;
 use super::{ChildId, ChildKind, ClassId, Scheduler};
 
 impl Scheduler {
     /// Returns whether `child` is a foreman that supports leasing ahead and can currently be given
     /// work.
     pub fn takes_leases_ahead(&self, child: ChildId) -> bool {
-        self.children.find(child).is_some_and(|number| {
-            let child = self.children.get(number);
+        self.children.find(child).is_some_and(|index| {
+            let child = self.children.get(index);
             child.kind == ChildKind::Foreman
                 && child.is_placeable()
                 && child.capabilities.contains(Capabilities::LEASES_AHEAD)
@@ -27,9 +28,9 @@ impl Scheduler {
     /// - The task's placement algorithm prefers no other child.
     /// - The child can run the task, and does not have slow CPUs.
     pub fn may_start_without_master(&self, class: ClassId, child: ChildId) -> bool {
-        let spec = &self.classes.get(class.0).spec;
-        self.children.find(child).is_some_and(|number| {
-            let child = self.children.get(number);
+        let spec = &self.classes.get(class).spec;
+        self.children.find(child).is_some_and(|index| {
+            let child = self.children.get(index);
             // Preference 0 is the user's first choice.
             let prefers_other = spec.policy.algorithm == Algorithm::PreferredHosts
                 && !spec.policy.preferred.is_empty()
@@ -37,23 +38,22 @@ impl Scheduler {
             spec.group.is_none()
                 && spec.project_resources.is_empty()
                 && !prefers_other
-                && (self.estimates.site_count < 2
-                    || !self.has_slow_cpus(class.0, child.site_number))
+                && (self.estimates.site_count < 2 || !self.has_slow_cpus(class, child.site_index))
                 && (spec.policy.algorithm != Algorithm::FastestTime
-                    || self.is_fastest(class.0, number))
-                && self.could_run(class.0, child)
+                    || self.is_fastest(class, index))
+                && self.could_run(class, child)
         })
     }
 
     /// Whether every other child that could run a class is known to be no faster than `child`.
-    fn is_fastest(&self, class: u32, child: u32) -> bool {
+    fn is_fastest(&self, class: ClassId, child: ChildIndex) -> bool {
         let child_run_time = self.run_time_at(class, child);
         let mut others = self
             .children
             .iter()
-            .filter(|other| other.number != child && self.could_run(class, other));
+            .filter(|other| other.index != child && self.could_run(class, other));
         others.all(|other| {
-            child_run_time.is_some() && self.run_time_at(class, other.number) >= child_run_time
+            child_run_time.is_some() && self.run_time_at(class, other.index) >= child_run_time
         })
     }
 
@@ -69,8 +69,8 @@ impl Scheduler {
 
     /// Whether a child has more leases than it can run at once.
     pub fn is_oversubscribed(&self, child: ChildId) -> bool {
-        let number = self.children.find(child);
-        number.is_some_and(|number| self.children.get(number).prefetched_leases() > 0)
+        let index = self.children.find(child);
+        index.is_some_and(|index| self.children.get(index).prefetched_leases() > 0)
     }
 
     /// Whether any child could immediately start a task of the same class as `key`. Costs
@@ -78,7 +78,7 @@ impl Scheduler {
     pub fn has_free_slot_for(&mut self, key: TaskKey) -> bool {
         let class = self.tasks.find(key).map(|task| self.tasks.get(task).class);
         class.is_some_and(|class| {
-            let mut children = self.children.numbers().into_iter();
+            let mut children = self.children.indices().into_iter();
             children
                 .any(|child| self.startable_at(class, child) > 0 && !self.is_too_slow(class, child))
         })

@@ -16,7 +16,8 @@ use muster_proto::machine::Deadline;
 use muster_proto::{Capabilities, Span, TaskKey, Time};
 
 use super::class::{ClassSpec, LimitGroup};
-use super::{Scheduler, WaitReason};
+use super::indices::{ChildIndex, TaskIndex};
+use super::{ClassId, Scheduler, WaitReason};
 
 /// The state of each group that has limits.
 #[derive(Debug, Default)]
@@ -31,31 +32,30 @@ pub(super) struct Limits {
 
 #[derive(Debug, Default)]
 struct GroupState {
-    classes: BTreeSet<u32>,
+    classes: BTreeSet<ClassId>,
     attempt_count: u32,
-    /// The leased tasks whose start has not been reported yet, as a map from task index to child
-    /// index. There is usually at most one entry, but a child that reconnects with tasks may add
-    /// more.
-    unreported_starts: BTreeMap<u32, u32>,
+    /// The leased tasks whose start has not been reported yet, each with its child. There is
+    /// usually at most one entry, but a child that reconnects with tasks may add more.
+    unreported_starts: BTreeMap<TaskIndex, ChildIndex>,
     interval: Span,
     next_start: Time,
 }
 
 impl Limits {
     /// Adds a new class to its group.
-    pub fn add_class(&mut self, number: u32, spec: &ClassSpec) {
+    pub fn add_class(&mut self, class_id: ClassId, spec: &ClassSpec) {
         if let Some(group) = spec.group {
             let state = self.groups.entry(group).or_default();
-            state.classes.insert(number);
+            state.classes.insert(class_id);
             state.interval = spec.start_interval.unwrap_or_default();
         }
     }
 
     /// Removes a class from its group. An empty group is kept until its interval is over, because
     /// more of its tasks may arrive in a new class.
-    pub fn remove_class(&mut self, now: Time, number: u32, spec: &ClassSpec) {
+    pub fn remove_class(&mut self, now: Time, class_id: ClassId, spec: &ClassSpec) {
         if let Some(state) = self.state_mut(spec) {
-            state.classes.remove(&number);
+            state.classes.remove(&class_id);
             self.groups.retain(|_, group| {
                 !group.classes.is_empty() || group.attempt_count > 0 || now < group.next_start
             });
@@ -70,7 +70,7 @@ impl Limits {
 
     /// Stops waiting for start reports from a child that cannot send them. Restarts the interval,
     /// because the tasks may be starting right now.
-    pub fn forget_starts_at(&mut self, now: Time, child: u32) {
+    pub fn forget_starts_at(&mut self, now: Time, child: ChildIndex) {
         for state in self.groups.values_mut() {
             let count_before = state.unreported_starts.len();
             state.unreported_starts.retain(|_, holder| *holder != child);
@@ -118,11 +118,11 @@ impl Scheduler {
 
     /// Counts a task's current lease against the `--jobs` limit of `class`, after an update has
     /// moved the task there.
-    pub fn count_lease_in(&mut self, key: TaskKey, class: super::ClassId) {
+    pub fn count_lease_in(&mut self, key: TaskKey, class: ClassId) {
         self.limits.leave_new_group(key);
         if let Some(task) = self.tasks.find(key).map(|task| self.tasks.get(task))
             && task.state.child().is_some()
-            && let Some(group) = self.classes.get(class.0).spec.group
+            && let Some(group) = self.classes.get(class).spec.group
             && self.classes.get(task.class).spec.group != Some(group)
         {
             self.limits.regrouped_tasks.insert(key, group);
@@ -136,7 +136,7 @@ impl Scheduler {
     }
 
     /// Returns the limit that keeps the next task of a class from starting.
-    pub(super) fn blocking_limit(&self, class: u32) -> Option<WaitReason> {
+    pub(super) fn blocking_limit(&self, class: ClassId) -> Option<WaitReason> {
         let spec = &self.classes.get(class).spec;
         self.blocking_group_limit(spec)
             .or_else(|| self.project_resources.blocking_limit(&spec.project_resources))
@@ -155,7 +155,7 @@ impl Scheduler {
     }
 
     /// Counts a new lease.
-    pub(super) fn count_attempt(&mut self, task: u32, child: u32) {
+    pub(super) fn count_attempt(&mut self, task: TaskIndex, child: ChildIndex) {
         let spec = &self.classes.get(self.tasks.get(task).class).spec;
         let Some(state) = self.limits.state_mut(spec) else {
             return;
@@ -173,7 +173,7 @@ impl Scheduler {
     }
 
     /// Restarts a group's interval when its pending start is reported.
-    pub(super) fn count_start(&mut self, now: Time, task: u32) {
+    pub(super) fn count_start(&mut self, now: Time, task: TaskIndex) {
         let spec = &self.classes.get(self.tasks.get(task).class).spec;
         if let Some(state) = self.limits.state_mut(spec)
             && state.unreported_starts.remove(&task).is_some()
@@ -184,7 +184,7 @@ impl Scheduler {
 
     /// Counts the end of a lease. If the task's start was never reported, counts the start now,
     /// because a short task's result may arrive before its start report.
-    pub(super) fn count_end(&mut self, task: u32) {
+    pub(super) fn count_end(&mut self, task: TaskIndex) {
         let entry = self.tasks.get(task);
         let key = entry.key;
         let spec = &self.classes.get(entry.class).spec;
@@ -209,7 +209,7 @@ impl Scheduler {
 
     /// Returns the earliest time at which a task that waits for its group's interval may start.
     pub(super) fn pacing_deadline(&self) -> Option<Deadline> {
-        let has_tasks = |class: &u32| self.classes.get(*class).queue.length > 0;
+        let has_tasks = |class: &ClassId| self.classes.get(*class).queue.length > 0;
         // Skip groups with a pending start report, because that report wakes the scheduler anyway.
         let paced = self.limits.groups.values().filter(|state| {
             state.unreported_starts.is_empty()

@@ -9,9 +9,6 @@
 //!   start a worker for it.
 //! - If it runs on slow CPUs, or its result is being uploaded, a copy of it starts at another site.
 //!   This requires `--speculate`.
-//!
-//! Tasks, children, sites and classes (groups of tasks with equal requirements) are all identified
-//! by `u32` numbers.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +19,8 @@ use muster_proto::{Digest, Span, TaskKey, Time};
 
 use super::estimates::{Fetch, Site, scale, sum_bytes};
 use super::free_shapes::FreeShapes;
-use super::{ChildId, Placement, Scheduler};
+use super::indices::{ChildIndex, SiteIndex, TaskIndex};
+use super::{ChildId, ClassId, Placement, Scheduler};
 
 /// Rate-limits the searches for overdue leases, because each search visits all children.
 #[derive(Debug, Default)]
@@ -56,18 +54,18 @@ impl SearchTimer {
 #[derive(Default)]
 struct MovedDownloads {
     /// The bytes that each site no longer has to download.
-    removed_bytes: BTreeMap<u32, u64>,
+    removed_bytes: BTreeMap<SiteIndex, u64>,
     /// For each target site, the additional files to download and their total bytes. The key `None`
     /// stands for a site with no measurements.
-    added: BTreeMap<Option<u32>, (BTreeSet<Digest>, u64)>,
+    added: BTreeMap<Option<SiteIndex>, (BTreeSet<Digest>, u64)>,
 }
 
 /// A running or uploading task whose result may be late. The run or upload began at `since`, and
 /// is expected to take `remaining` longer.
 struct LateResult {
     key: TaskKey,
-    class: u32,
-    site: u32,
+    class: ClassId,
+    site: SiteIndex,
     since: Time,
     remaining: Span,
 }
@@ -95,8 +93,8 @@ impl Scheduler {
                 continue;
             };
             self.set_assumed_inputs(self.tasks.get(task).class, &fetch.inputs);
-            let is_better = |sched: &Scheduler, child: u32| {
-                let site = sched.children.get(child).site_number;
+            let is_better = |sched: &Scheduler, child: ChildIndex| {
+                let site = sched.children.get(child).site_index;
                 site != fetch.site
                     && sched.may_move_to(task, child)
                     && sched.time_saved_by_move(task, Some(site), &moved) > MOVE_THRESHOLD
@@ -107,7 +105,7 @@ impl Scheduler {
                 && let Some(target) =
                     self.claim_target(self.tasks.get(task).class, &mut targets, is_better)
             {
-                self.add_move(&fetch, Some(self.children.get(target).site_number), &mut moved);
+                self.add_move(&fetch, Some(self.children.get(target).site_index), &mut moved);
                 self.estimates.fetches.insert(task, Fetch { is_recalled: true, ..fetch });
                 recalled.push(self.recall_for(task, holder, target));
             }
@@ -117,9 +115,9 @@ impl Scheduler {
 
     /// Returns the overdue leases that justify starting new workers. `child` is the foreman whose
     /// pools are asking, or `None` for this process's own pools.
-    pub(super) fn overdue_for_pools(&self, child: Option<ChildId>) -> Vec<u32> {
-        let number = child.and_then(|child| self.children.find(child));
-        let pool_site = number.map(|number| self.children.get(number).site_number);
+    pub(super) fn overdue_for_pools(&self, child: Option<ChildId>) -> Vec<TaskIndex> {
+        let index = child.and_then(|child| self.children.find(child));
+        let pool_site = index.map(|index| self.children.get(index).site_index);
         let mut overdue = self.fetching_tasks();
         let mut moved = MovedDownloads::default();
         overdue.retain(|task| {
@@ -146,10 +144,10 @@ impl Scheduler {
         let mut late = self.late_results();
         late.sort_unstable_by_key(|result| Reverse((result.since, result.key)));
         self.result_search.repeat(self.now, late.first().map(|result| result.since));
-        let mut targets: Option<Vec<(u32, FreeShapes)>> = None;
+        let mut targets: Option<Vec<(ChildIndex, FreeShapes)>> = None;
         for LateResult { key, class, site, since, remaining } in late {
-            let is_better = |sched: &Scheduler, child: u32| {
-                let other = sched.children.get(child).site_number;
+            let is_better = |sched: &Scheduler, child: ChildIndex| {
+                let other = sched.children.get(child).site_index;
                 other != site
                     && sched.turnaround_with_inputs(class, other).usual + MOVE_THRESHOLD < remaining
             };
@@ -190,7 +188,7 @@ impl Scheduler {
             let running = self.classes.get(class).watched.values().flatten();
             late.extend(running.filter_map(|attempt| {
                 let site =
-                    self.children.get(self.tasks.get(attempt.task).state.child()?).site_number;
+                    self.children.get(self.tasks.get(attempt.task).state.child()?).site_index;
                 // Assume that a late task needs as much time again as it has run so far.
                 let age = self.now.since(attempt.since);
                 let remaining = if age > late_after { age } else { Span::ZERO };
@@ -209,7 +207,7 @@ impl Scheduler {
 
     /// Returns the leases that wait for inputs. The newest come first, because their downloads have
     /// made the least progress.
-    fn fetching_tasks(&self) -> Vec<u32> {
+    fn fetching_tasks(&self) -> Vec<TaskIndex> {
         let not_recalled = self.estimates.fetches.iter().filter(|(_, fetch)| !fetch.is_recalled);
         let mut tasks = Vec::from_iter(
             not_recalled.map(|(task, fetch)| (fetch.since, self.tasks.get(*task).key, *task)),
@@ -221,7 +219,7 @@ impl Scheduler {
     /// Returns whether a task may be recalled. The task must have waited for `MOVE_THRESHOLD`. It
     /// is not taken from a paused child, or from the first host or site in the user's `--prefer`
     /// list (preference 0).
-    fn may_recall_fetch(&self, task: u32) -> bool {
+    fn may_recall_fetch(&self, task: TaskIndex) -> bool {
         let entry = self.tasks.get(task);
         let fetch = &self.estimates.fetches[&task];
         let preferred = &self.classes.get(entry.class).spec.policy.preferred;
@@ -232,7 +230,12 @@ impl Scheduler {
 
     /// Returns how much sooner the `target` site would deliver a task that is waiting for its
     /// inputs. `None` means a site with no measurements.
-    fn time_saved_by_move(&self, task: u32, target: Option<u32>, moved: &MovedDownloads) -> Span {
+    fn time_saved_by_move(
+        &self,
+        task: TaskIndex,
+        target: Option<SiteIndex>,
+        moved: &MovedDownloads,
+    ) -> Span {
         let fetch = &self.estimates.fetches[&task];
         let class = self.tasks.get(task).class;
         let source_site = self.estimates.site(fetch.site);
@@ -275,7 +278,7 @@ impl Scheduler {
     ///
     /// If the link's speed is unknown, only one task is sent, in order to measure the link. A task
     /// that has already moved once is never chosen for the measurement.
-    fn may_try_link(&self, task: u32, target: u32, moved: &MovedDownloads) -> bool {
+    fn may_try_link(&self, task: TaskIndex, target: SiteIndex, moved: &MovedDownloads) -> bool {
         let target_site = self.estimates.site(target);
         let fetch = &self.estimates.fetches[&task];
         let bytes = sum_bytes(target_site.missing(&fetch.inputs));
@@ -287,7 +290,7 @@ impl Scheduler {
     }
 
     /// Records in `moved` that the download `fetch` moves to the `target` site.
-    fn add_move(&self, fetch: &Fetch, target: Option<u32>, moved: &mut MovedDownloads) {
+    fn add_move(&self, fetch: &Fetch, target: Option<SiteIndex>, moved: &mut MovedDownloads) {
         let removed = moved.removed_bytes.entry(fetch.site).or_default();
         *removed =
             removed.saturating_add(self.estimates.site(fetch.site).unshared_bytes(&fetch.inputs));

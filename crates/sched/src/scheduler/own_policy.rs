@@ -7,7 +7,8 @@ use std::sync::Arc;
 use muster_proto::task::FileRef;
 use muster_proto::{Resources, Span};
 
-use super::{ChildKind, Scheduler};
+use super::indices::ChildIndex;
+use super::{ChildKind, ClassId, Scheduler};
 
 /// Chooses among the children that have capacity for a task, overriding the task's placement
 /// algorithm.
@@ -46,13 +47,13 @@ impl Scheduler {
     pub(super) fn cheapest_candidate(
         &self,
         policy: &dyn PlacementPolicy,
-        class: u32,
+        class: ClassId,
         inputs: &[FileRef],
-    ) -> Option<u32> {
+    ) -> Option<ChildIndex> {
         let class = self.classes.get(class);
         let bytes = inputs.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
         let costs = self.candidates.iter().map(|child_ref| {
-            let child = self.children.get(child_ref.number);
+            let child = self.children.get(child_ref.index);
             let candidate = Candidate {
                 category: &class.spec.category,
                 resources: class.spec.request.resources,
@@ -66,8 +67,8 @@ impl Scheduler {
                     .get(class.category)
                     .and_then(|run_times| run_times.recent()),
             };
-            (policy.cost(&candidate), child_ref.number)
+            (policy.cost(&candidate), child_ref.index)
         });
-        costs.min_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, number)| number)
+        costs.min_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, index)| index)
     }
 }

@@ -21,17 +21,17 @@ use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use muster_proto::sizes::Size;
 use muster_proto::{Span, Time};
 
-use super::ladder::Step;
+use super::ladder::{Step, StepId};
 use super::scarcity::Supply;
 use super::service_order::{Contenders, Rank, Turn};
 use super::shares::REPLY_WAIT;
-use super::{Placement, PlacementProgress, Scheduler, TaskInputs};
+use super::{ClassId, Placement, PlacementProgress, Scheduler, TaskInputs};
 
 /// The state that a pass leaves behind.
 #[derive(Debug, Default)]
 pub(super) struct Pass {
     /// The classes that found no slot, in scheduling order.
-    pub blocked: Vec<u32>,
+    pub blocked: Vec<ClassId>,
     /// When the last hold began. A hold briefly keeps slots free for a master that has just
     /// received a result and is likely to send another task.
     held_from: Option<Time>,
@@ -49,7 +49,7 @@ struct StepSearch {
     /// Whether tasks were placed since `free_sizes` was collected.
     is_outdated: bool,
     /// For each step, the number of classes that placed nothing although their size fits.
-    misses_by_step: BTreeMap<u32, u32>,
+    misses_by_step: BTreeMap<StepId, u32>,
 }
 
 impl Scheduler {
@@ -236,7 +236,7 @@ impl Scheduler {
     fn turn_of(&self, rank: &Rank) -> Turn<u128> {
         Turn {
             project_usage: self.classes.projects.expected_usage(rank.master, &self.total_resources),
-            project: rank.master.into(),
+            project: rank.master.0.into(),
             priority: rank.priority,
             person_usage: self
                 .classes
@@ -283,9 +283,9 @@ impl Scheduler {
         if !self.census.take_changed() {
             return;
         }
-        let changed = self.classes.iter().filter_map(|(number, class)| {
+        let changed = self.classes.iter().filter_map(|(class_id, class)| {
             let supply = self.census.supply_for(&class.spec.request.resources);
-            (supply != class.supply).then_some((number, supply))
+            (supply != class.supply).then_some((class_id, supply))
         });
         for (class, supply) in Vec::from_iter(changed) {
             let old_rank = self.rank(class);
@@ -305,13 +305,13 @@ impl Scheduler {
     }
 
     /// Whether the tasks of a class run so long that a short wait for another master's task is negligible.
-    fn has_long_tasks(&self, class: u32) -> bool {
+    fn has_long_tasks(&self, class: ClassId) -> bool {
         self.typical_run_time(class).is_none_or(|typical| typical > LONG_RUN)
     }
 
     /// Marks a class as waiting for a slot, so that later classes do not take the slots that it
     /// needs.
-    pub(super) fn mark_blocked(&mut self, class: u32) {
+    pub(super) fn mark_blocked(&mut self, class: ClassId) {
         self.park_if_unfit(class);
         if self.pass.blocked.len() < BLOCKED_MAX
             && !self.order.parked().contains(&class)

@@ -24,8 +24,9 @@ use muster_proto::{Span, TaskKey};
 
 use super::child_table::ChildRef;
 use super::estimates::{COMPARED_RUN_MIN, SITES_COMPARED_MAX, is_large};
+use super::indices::{ChildIndex, TaskIndex};
 use super::task_table::{NO_TASK, SchedulingState};
-use super::{ChildId, ChildKind, Scheduler, WaitReason};
+use super::{ChildId, ChildKind, ClassId, Scheduler, WaitReason};
 
 /// A task and the child that it is placed on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,10 +61,10 @@ pub(super) enum SlotKind {
     Prefetched,
 }
 
-/// A queued task and the child chosen for it, both as table indexes.
+/// A queued task and the child chosen for it.
 struct TaskMatch {
-    task: u32,
-    child: u32,
+    task: TaskIndex,
+    child: ChildIndex,
     kind: SlotKind,
 }
 
@@ -72,7 +73,7 @@ impl Scheduler {
     /// no child has a slot. Returns whether the class may place more tasks in this pass.
     pub(super) fn serve_class(
         &mut self,
-        class: u32,
+        class: ClassId,
         out_len_max: usize,
         input_lookup: &dyn TaskInputs,
         out: &mut Vec<Placement>,
@@ -146,8 +147,8 @@ impl Scheduler {
     /// Leases a task that has left its queue, and notes what the child will fetch.
     pub(super) fn lease_with_inputs(
         &mut self,
-        task: u32,
-        child: u32,
+        task: TaskIndex,
+        child: ChildIndex,
         kind: SlotKind,
         inputs: &[FileRef],
     ) -> Placement {
@@ -175,7 +176,7 @@ impl Scheduler {
     }
 
     /// Adds the children that have changed since the class's last search to its candidates.
-    pub(super) fn update_candidates(&mut self, class: u32) {
+    pub(super) fn update_candidates(&mut self, class: ClassId) {
         let class = self.classes.get_mut(class);
         let last_change = self.children.last_change();
         if class.last_seen_change < last_change {
@@ -191,7 +192,7 @@ impl Scheduler {
     /// example because it was lost there.
     fn match_task(
         &mut self,
-        class: u32,
+        class: ClassId,
         input_lookup: &dyn TaskInputs,
         inputs: &mut Vec<FileRef>,
     ) -> Option<TaskMatch> {
@@ -215,11 +216,11 @@ impl Scheduler {
     /// prefetch it. Fills `inputs` with the task's input files if the choice depends on them.
     fn choose_child(
         &mut self,
-        class: u32,
-        task: u32,
+        class: ClassId,
+        task: TaskIndex,
         input_lookup: &dyn TaskInputs,
         inputs: &mut Vec<FileRef>,
-    ) -> Option<(u32, SlotKind)> {
+    ) -> Option<(ChildIndex, SlotKind)> {
         let avoid = self.child_to_avoid(class, task);
         let algorithm = self.classes.get(class).spec.policy.algorithm;
         let key = self.tasks.get(task).key;
@@ -276,14 +277,14 @@ impl Scheduler {
 
     /// Returns whether a task's inputs or run time are large enough to make comparing sites
     /// worthwhile.
-    fn compares_sites(&self, class: u32, inputs: &[FileRef]) -> bool {
+    fn compares_sites(&self, class: ClassId, inputs: &[FileRef]) -> bool {
         (self.foreman_count > 1 || self.estimates.site_count > 1)
             && (inputs.iter().any(is_large)
                 || self.typical_task(class).run_time >= COMPARED_RUN_MIN)
     }
 
     /// Returns a class's recent run time on one child, if any was measured.
-    pub(super) fn run_time_at(&self, class: u32, child: u32) -> Option<Span> {
+    pub(super) fn run_time_at(&self, class: ClassId, child: ChildIndex) -> Option<Span> {
         let category = self.classes.get(class).category;
         self.children.get(child).run_times.get(category)?.recent()
     }
@@ -293,27 +294,25 @@ impl Scheduler {
     /// measurement.
     fn fastest_candidate(
         &self,
-        class: u32,
+        class: ClassId,
         inputs: &[FileRef],
         default_run_time: Span,
-    ) -> Option<u32> {
-        self.candidate_with_least(|sched, number| {
-            let child = sched.children.get(number);
+    ) -> Option<ChildIndex> {
+        self.candidate_with_least(|sched, index| {
+            let child = sched.children.get(index);
             let download =
-                sched.estimates.site(child.site_number).download_time(sched.now, inputs, 0);
-            let site_delay = sched.turnaround(class, child.site_number).usual
+                sched.estimates.site(child.site_index).download_time(sched.now, inputs, 0);
+            let site_delay = sched.turnaround(class, child.site_index).usual
                 - sched.typical_task(class).run_time;
             (
-                child.has_backlog() && sched.is_full_site(class, number),
-                download
-                    + sched.run_time_at(class, number).unwrap_or(default_run_time)
-                    + site_delay,
+                child.has_backlog() && sched.is_full_site(class, index),
+                download + sched.run_time_at(class, index).unwrap_or(default_run_time) + site_delay,
             )
         })
     }
 
     /// Picks a child from `self.candidates`, using the class's placement algorithm.
-    fn best_candidate(&mut self, class: u32, inputs: &[FileRef]) -> Option<u32> {
+    fn best_candidate(&mut self, class: ClassId, inputs: &[FileRef]) -> Option<ChildIndex> {
         if let Some(policy) = &self.custom_policy {
             return self.cheapest_candidate(&**policy, class, inputs);
         }
@@ -323,10 +322,10 @@ impl Scheduler {
                 inputs,
                 self.typical_run_time(class).unwrap_or_default(),
             ),
-            Algorithm::FirstCome => self.candidates.first().map(|child| child.number),
+            Algorithm::FirstCome => self.candidates.first().map(|child| child.index),
             Algorithm::Random => {
                 let index = self.rng.below(self.candidates.len() as u64) as usize;
-                Some(self.candidates[index].number)
+                Some(self.candidates[index].index)
             }
             Algorithm::CachedFiles => self.candidate_with_least(|sched, child| {
                 Reverse(sched.children.get(child).files.bytes_of(inputs))
@@ -348,7 +347,7 @@ impl Scheduler {
     /// Returns the child that a queued task avoids, for example because the task was lost there.
     /// The result is the child's `offer_period_id`, which stops matching once the child has
     /// withdrawn its resources and offered them again.
-    fn child_to_avoid(&self, class: u32, task: u32) -> Option<NonZeroU32> {
+    fn child_to_avoid(&self, class: ClassId, task: TaskIndex) -> Option<NonZeroU32> {
         let task = self.tasks.get(task);
         let SchedulingState::Ready { avoid, .. } = task.state else {
             return None;
@@ -365,11 +364,11 @@ impl Scheduler {
 
     /// Removes the candidates that cannot run a task. Also removes full sites, unless no other
     /// candidate is left.
-    fn drop_unsuitable_candidates(&mut self, task: u32) {
+    fn drop_unsuitable_candidates(&mut self, task: TaskIndex) {
         let class = self.tasks.get(task).class;
         let mut candidates = std::mem::take(&mut self.candidates);
-        candidates.retain(|child| self.could_run_task(task, child.number));
-        let is_free = |child: &ChildRef| !self.is_full_site(class, child.number);
+        candidates.retain(|child| self.could_run_task(task, child.index));
+        let is_free = |child: &ChildRef| !self.is_full_site(class, child.index);
         if candidates.iter().any(is_free) {
             candidates.retain(is_free);
         }
@@ -377,16 +376,19 @@ impl Scheduler {
     }
 
     /// Returns the candidate with the smallest `measure`. Ties go to the child that joined first.
-    fn candidate_with_least<M: Ord>(&self, measure: impl Fn(&Self, u32) -> M) -> Option<u32> {
-        let numbers = self.candidates.iter().map(|child| child.number);
-        numbers.min_by_key(|number| measure(self, *number))
+    fn candidate_with_least<M: Ord>(
+        &self,
+        measure: impl Fn(&Self, ChildIndex) -> M,
+    ) -> Option<ChildIndex> {
+        let indices = self.candidates.iter().map(|child| child.index);
+        indices.min_by_key(|index| measure(self, *index))
     }
 
     /// Fills `self.candidates` with up to `candidates_max` children that have a slot for `class`, in join
     /// order. Removes children without a slot from the class's candidate sets.
     pub(super) fn collect_candidates(
         &mut self,
-        class: u32,
+        class: ClassId,
         kind: SlotKind,
         avoid: Option<NonZeroU32>,
         candidates_max: usize,
@@ -408,31 +410,31 @@ impl Scheduler {
                 if kind == SlotKind::Running {
                     class.prefetching.push(child);
                 }
-            } else if avoid != Some(self.children.get(child.number).offer_period_id) {
+            } else if avoid != Some(self.children.get(child.index).offer_period_id) {
                 self.candidates.push(child);
             }
         }
     }
 
     /// Whether a child is still known and has a slot of this kind for the class.
-    pub(super) fn has_slot(&mut self, class: u32, child: ChildRef, kind: SlotKind) -> bool {
+    pub(super) fn has_slot(&mut self, class: ClassId, child: ChildRef, kind: SlotKind) -> bool {
         let Some(entry) = self.children.resolve(child) else {
             return false;
         };
         let has_space = match kind {
             SlotKind::Running => entry.has_free_slot(class, &self.classes.get(class).spec.request),
             SlotKind::Prefetched => {
-                self.has_unused_slot(class, child.number) || self.may_prefetch(class, child.number)
+                self.has_unused_slot(class, child.index) || self.may_prefetch(class, child.index)
             }
         };
         has_space
-            && self.could_run(class, self.children.get(child.number))
-            && !self.is_too_slow(class, child.number)
-            && (kind == SlotKind::Prefetched || self.may_take_slot(class, child.number))
+            && self.could_run(class, self.children.get(child.index))
+            && !self.is_too_slow(class, child.index)
+            && (kind == SlotKind::Prefetched || self.may_take_slot(class, child.index))
     }
 
-    fn may_prefetch(&mut self, class_number: u32, child: u32) -> bool {
-        let class = self.classes.get(class_number);
+    fn may_prefetch(&mut self, class_id: ClassId, child: ChildIndex) -> bool {
+        let class = self.classes.get(class_id);
         let mean = self.categories.get(class.category).run_times.recent();
         // Three kinds of task must not be prefetched, because a prefetched task waits and then
         // starts whenever its child has a slot:
@@ -454,10 +456,10 @@ impl Scheduler {
         let child = self.children.get_mut(child);
         // Do not prefetch if a blocked class could run on this child, because the prefetched task
         // would take the slot that the blocked class is waiting for.
-        let mut blocked_classes = self.pass.blocked.iter().filter(|other| **other != class_number);
+        let mut blocked_classes = self.pass.blocked.iter().filter(|other| **other != class_id);
         !blocked_classes.any(|other| {
             child.class_leases(*other, &self.classes.get(*other).spec.request).slots > 0
-        }) && child.may_prefetch(class_number, &class.spec.request, mean, queue_share, is_contended)
+        }) && child.may_prefetch(class_id, &class.spec.request, mean, queue_share, is_contended)
     }
 }
 

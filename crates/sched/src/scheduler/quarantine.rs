@@ -20,7 +20,8 @@ use muster_proto::reason::QuarantineCause;
 use muster_proto::{Span, TaskKey, Time};
 
 use super::eligibility::Ineligible;
-use super::{ChildId, ChildKind, Scheduler};
+use super::indices::{CategoryIndex, ChildIndex};
+use super::{ChildId, ChildKind, ClassId, Scheduler};
 
 /// What an attempt's end suggests about its child's health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +85,7 @@ pub(super) struct Health {
 /// A child's consecutive failures in one category.
 #[derive(Clone, Copy, Debug, Default)]
 struct FailureStreak {
-    category: u32,
+    category: CategoryIndex,
     length: u64,
     /// The category's counts when the streak began.
     counts_at_start: EndCounts,
@@ -109,7 +110,7 @@ impl Health {
     }
 
     /// Adds a failure. Returns the length of the streak if it is too long to be the tasks' fault.
-    fn add_failure(&mut self, category: u32, counts: EndCounts) -> Option<u64> {
+    fn add_failure(&mut self, category: CategoryIndex, counts: EndCounts) -> Option<u64> {
         if self.streak.length == 0 || self.streak.category != category {
             self.streak = FailureStreak { category, length: 0, counts_at_start: counts };
         }
@@ -164,17 +165,17 @@ impl Scheduler {
         let Some(task) = self.tasks.find(key) else {
             return false;
         };
-        let Some(number) = self.tasks.get(task).state.child() else {
+        let Some(index) = self.tasks.get(task).state.child() else {
             return false;
         };
         let category = self.classes.get(self.tasks.get(task).class).category;
         let counts = &mut self.categories.get_mut(category).ends;
         let old_counts = *counts;
-        let child = self.children.get_mut(number);
+        let child = self.children.get_mut(index);
         let quarantine_cause = match quality {
             AttemptQuality::Succeeded => {
                 counts.succeeded += 1;
-                return self.mark_healthy(number);
+                return self.mark_healthy(index);
             }
             AttemptQuality::HostFault(loss) if child.kind == ChildKind::Worker => {
                 Some(QuarantineCause::Loss(loss))
@@ -187,25 +188,25 @@ impl Scheduler {
                 length.map(QuarantineCause::Failures)
             }
         };
-        quarantine_cause.is_some_and(|cause| self.begin_quarantine(now, number, cause))
+        quarantine_cause.is_some_and(|cause| self.begin_quarantine(now, index, cause))
     }
 
     /// Ends the quarantines that are over; returns their children, which are on trial now.
     pub fn end_quarantines(&mut self, now: Time) -> Vec<ChildId> {
         let mut released = Vec::new();
-        while let Some((_, number)) = self.quarantined.first().filter(|(until, _)| *until <= now) {
-            let number = *number;
+        while let Some((_, index)) = self.quarantined.first().filter(|(until, _)| *until <= now) {
+            let index = *index;
             self.quarantined.pop_first();
-            self.children.change(number, |child| child.health.quarantine = None);
-            released.push(self.children.get(number).id);
+            self.children.change(index, |child| child.health.quarantine = None);
+            released.push(self.children.get(index).id);
         }
         released
     }
 
     /// Whether a child is in quarantine.
     pub fn is_quarantined(&self, child: ChildId) -> bool {
-        let number = self.children.find(child);
-        number.is_some_and(|number| self.children.get(number).health.is_quarantined())
+        let index = self.children.find(child);
+        index.is_some_and(|index| self.children.get(index).health.is_quarantined())
     }
 
     /// Whether a child other than the one that holds `key` could run it.
@@ -213,7 +214,7 @@ impl Scheduler {
         let Some(task) = self.tasks.find(key).map(|task| self.tasks.get(task)) else {
             return false;
         };
-        let holder = task.state.child().map(|number| self.children.get(number));
+        let holder = task.state.child().map(|index| self.children.get(index));
         holder.is_some_and(|holder| self.can_avoid(task.class, holder.offer_period_id))
     }
 
@@ -239,7 +240,7 @@ impl Scheduler {
 
     /// Returns the loss to report if the tasks of a class are stranded, or `None` if some child may
     /// still run them.
-    fn stranded_loss(&self, class: u32) -> Option<Loss> {
+    fn stranded_loss(&self, class: ClassId) -> Option<Loss> {
         let mut loss = Loss::Evicted;
         for child in self.children.iter() {
             match self.eligibility(class, None, child).err()? {
@@ -260,8 +261,8 @@ impl Scheduler {
 
     /// The children in quarantine, in the order in which they are tried again.
     pub fn quarantined(&self) -> impl Iterator<Item = Quarantine> {
-        self.quarantined.iter().filter_map(|(_, number)| {
-            let child = self.children.get(*number);
+        self.quarantined.iter().filter_map(|(_, index)| {
+            let child = self.children.get(*index);
             let (until, cause) = child.health.quarantine?;
             Some(Quarantine { child: child.id, until, cause })
         })
@@ -269,37 +270,37 @@ impl Scheduler {
 
     /// Begins a quarantine that is twice as long as the last one. Does nothing if the child is
     /// already quarantined.
-    fn begin_quarantine(&mut self, now: Time, number: u32, cause: QuarantineCause) -> bool {
-        let health = &self.children.get(number).health;
+    fn begin_quarantine(&mut self, now: Time, index: ChildIndex, cause: QuarantineCause) -> bool {
+        let health = &self.children.get(index).health;
         if health.is_quarantined() {
             return false;
         }
         let doublings = health.quarantine_count.min(DOUBLINGS_MAX);
         let until = now + Span((QUARANTINE_MIN.0 << doublings).min(QUARANTINE_MAX.0));
-        self.children.change(number, |child| {
+        self.children.change(index, |child| {
             child.health.quarantine = Some((until, cause));
             child.health.quarantine_count += 1;
         });
-        self.quarantined.insert((until, number));
+        self.quarantined.insert((until, index));
         true
     }
 
     /// Marks a child as healthy after a success. Returns whether it was quarantined or on trial.
-    fn mark_healthy(&mut self, number: u32) -> bool {
-        let health = &mut self.children.get_mut(number).health;
+    fn mark_healthy(&mut self, index: ChildIndex) -> bool {
+        let health = &mut self.children.get_mut(index).health;
         health.streak.length = 0;
         if health.quarantine_count == 0 {
             return false;
         }
-        self.forget_quarantine(number);
-        self.children.change(number, |child| child.health = Health::default());
+        self.forget_quarantine(index);
+        self.children.change(index, |child| child.health = Health::default());
         true
     }
 
     /// Removes a child from the quarantine list because it has left or is healthy.
-    pub(super) fn forget_quarantine(&mut self, number: u32) {
-        if let Some((until, _)) = self.children.get(number).health.quarantine {
-            self.quarantined.remove(&(until, number));
+    pub(super) fn forget_quarantine(&mut self, index: ChildIndex) {
+        if let Some((until, _)) = self.children.get(index).health.quarantine {
+            self.quarantined.remove(&(until, index));
         }
     }
 }

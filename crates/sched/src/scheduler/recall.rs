@@ -15,12 +15,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_proto::{MasterId, Span, TaskKey, Time};
 
 use super::free_shapes::FreeShapes;
+use super::indices::{ChildIndex, TaskIndex};
 use super::placement::SlotKind;
-use super::{ChildId, ChildKind, Placement, Scheduler};
+use super::{ChildId, ChildKind, ClassId, Placement, Scheduler};
 
 /// For each class, the number of its tasks that wait at a site, and the queue position of the last
 /// of those tasks.
-pub(super) type WaitingByClass = BTreeMap<u32, (u32, u64)>;
+pub(super) type WaitingByClass = BTreeMap<ClassId, (u32, u64)>;
 
 /// The last recall of an unfinished task from a site.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +52,7 @@ impl Scheduler {
         let mut to_recall = Vec::new();
         // Remember the classes that no target can start, to skip their remaining tasks.
         let mut unplaceable = BTreeSet::new();
-        for holder in self.children.numbers() {
+        for holder in self.children.indices() {
             if targets.is_empty() || to_recall.len() >= limit {
                 break;
             }
@@ -69,7 +70,7 @@ impl Scheduler {
                 if to_recall.len() >= limit || unplaceable.contains(&class) {
                     continue;
                 }
-                let is_valid_target = |sched: &Scheduler, child: u32| {
+                let is_valid_target = |sched: &Scheduler, child: ChildIndex| {
                     child != holder && sched.may_move_to(task, child)
                 };
                 if is_worker && self.find_target(class, &targets, is_valid_target).is_some() {
@@ -91,13 +92,13 @@ impl Scheduler {
     }
 
     /// Finds a child that would start a task of `class`, and subtracts the task from that child's
-    /// free resources. `targets` lists pairs of a child index and the child's free resources.
+    /// free resources.
     pub(super) fn claim_target(
         &mut self,
-        class: u32,
-        targets: &mut Vec<(u32, FreeShapes)>,
-        is_wanted: impl Fn(&Scheduler, u32) -> bool,
-    ) -> Option<u32> {
+        class: ClassId,
+        targets: &mut Vec<(ChildIndex, FreeShapes)>,
+        is_wanted: impl Fn(&Scheduler, ChildIndex) -> bool,
+    ) -> Option<ChildIndex> {
         let index = self.find_target(class, targets, is_wanted)?;
         let (child, ref mut free) = targets[index];
         free.take(&self.classes.get(class).spec.request);
@@ -109,9 +110,9 @@ impl Scheduler {
 
     fn find_target(
         &mut self,
-        class: u32,
-        targets: &[(u32, FreeShapes)],
-        is_wanted: impl Fn(&Scheduler, u32) -> bool,
+        class: ClassId,
+        targets: &[(ChildIndex, FreeShapes)],
+        is_wanted: impl Fn(&Scheduler, ChildIndex) -> bool,
     ) -> Option<usize> {
         targets.iter().position(|(child, free)| {
             free.holds(&self.classes.get(class).spec.request)
@@ -126,7 +127,7 @@ impl Scheduler {
     /// A foreman on an earlier release does not report its free resources in detail, so the task
     /// might have to wait there too. Such a foreman is therefore a valid target only for a task
     /// that has not moved before.
-    pub(super) fn may_move_to(&self, task: u32, child: u32) -> bool {
+    pub(super) fn may_move_to(&self, task: TaskIndex, child: ChildIndex) -> bool {
         let target = self.children.get(child);
         let has_known_free_slots = target.kind == ChildKind::Worker
             || target.report.as_ref().is_some_and(|report| report.has_shapes);
@@ -137,7 +138,12 @@ impl Scheduler {
     }
 
     /// Notes that a task is recalled from `holder` for a slot at `target`.
-    pub(super) fn recall_for(&mut self, task: u32, holder: u32, target: u32) -> Placement {
+    pub(super) fn recall_for(
+        &mut self,
+        task: TaskIndex,
+        holder: ChildIndex,
+        target: ChildIndex,
+    ) -> Placement {
         let key = self.tasks.get(task).key;
         let target = self.children.get(target).id;
         self.recalled.entry(key).or_insert(Recalled { target, returned_at: None }).target = target;
@@ -163,7 +169,11 @@ impl Scheduler {
 
     /// Returns the target of a task that was just returned after a recall, if the task would still
     /// start there.
-    pub(super) fn recall_target(&mut self, class: u32, task: u32) -> Option<(u32, SlotKind)> {
+    pub(super) fn recall_target(
+        &mut self,
+        class: ClassId,
+        task: TaskIndex,
+    ) -> Option<(ChildIndex, SlotKind)> {
         let recalled = self.recalled.get(&self.tasks.get(task).key)?;
         let child = self.children.find(recalled.target)?;
         if recalled.returned_at? + MOVE_INTERVAL_MIN < self.now
@@ -199,7 +209,7 @@ impl Scheduler {
     /// Returns the tasks that wait for a slot here or below, up to `limit` per master.
     pub fn backlog(&self, limit: usize) -> BTreeMap<MasterId, Vec<TaskKey>> {
         let mut backlog: BTreeMap<MasterId, Vec<TaskKey>> = BTreeMap::new();
-        let mut add = |task: u32| {
+        let mut add = |task: TaskIndex| {
             let key = self.tasks.get(task).key;
             let keys = backlog.entry(key.master).or_default();
             keys.extend((keys.len() < limit).then_some(key));
@@ -212,11 +222,12 @@ impl Scheduler {
         }
         for child in self.children.iter().take_while(|_| self.may_have_unstarted()) {
             if child.report.is_some() {
-                self.possibly_unstarted_leases(child.number).into_iter().for_each(&mut add);
+                self.possibly_unstarted_leases(child.index).into_iter().for_each(&mut add);
                 continue;
             }
-            let mut remaining_by_class: BTreeMap<u32, u32> = child.prefetched_by_class().collect();
-            for task in self.possibly_unstarted_leases(child.number) {
+            let mut remaining_by_class: BTreeMap<ClassId, u32> =
+                child.prefetched_by_class().collect();
+            for task in self.possibly_unstarted_leases(child.index) {
                 if let Some(remaining @ 1..) =
                     remaining_by_class.get_mut(&self.tasks.get(task).class)
                 {
@@ -230,20 +241,20 @@ impl Scheduler {
 
     /// Returns the foremen that have reported waiting tasks since the last call, each with its
     /// tasks.
-    pub(super) fn take_new_backlogs(&mut self) -> Vec<(u32, WaitingByClass)> {
+    pub(super) fn take_new_backlogs(&mut self) -> Vec<(ChildIndex, WaitingByClass)> {
         let mut backlogs = Vec::new();
         for id in &self.backlogged_foremen {
-            if let Some(number) = self.children.find(*id)
-                && let Some(report) = &mut self.children.get_mut(number).report
+            if let Some(index) = self.children.find(*id)
+                && let Some(report) = &mut self.children.get_mut(index).report
                 && std::mem::take(&mut report.is_new)
             {
-                backlogs.push((number, self.reported_backlog(number)));
+                backlogs.push((index, self.reported_backlog(index)));
             }
         }
         backlogs
     }
 
-    fn reported_backlog(&self, child: u32) -> WaitingByClass {
+    fn reported_backlog(&self, child: ChildIndex) -> WaitingByClass {
         let mut waiting = WaitingByClass::new();
         if self.children.get(child).report.is_some() {
             for task in self.possibly_unstarted_leases(child) {
@@ -256,10 +267,10 @@ impl Scheduler {
     }
 
     /// Returns the number of leases of each class that wait for a slot at children.
-    pub(super) fn waiting_at_children(&self) -> BTreeMap<u32, u32> {
+    pub(super) fn waiting_at_children(&self) -> BTreeMap<ClassId, u32> {
         let mut totals = BTreeMap::new();
         for child in self.children.iter() {
-            let mut waiting = self.reported_backlog(child.number);
+            let mut waiting = self.reported_backlog(child.index);
             for (class, prefetched) in child.prefetched_by_class() {
                 let (reported, _) = waiting.entry(class).or_default();
                 *reported = prefetched.max(*reported);
@@ -273,16 +284,16 @@ impl Scheduler {
 
     /// Whether a child is a foreman.
     pub fn is_foreman(&self, child: ChildId) -> bool {
-        let number = self.children.find(child);
-        number.is_some_and(|number| self.children.get(number).kind == ChildKind::Foreman)
+        let index = self.children.find(child);
+        index.is_some_and(|index| self.children.get(index).kind == ChildKind::Foreman)
     }
 
     /// Returns the leases of a child that may not have begun, the most likely first.
-    fn possibly_unstarted_leases(&self, number: u32) -> Vec<u32> {
-        let child = self.children.get(number);
+    fn possibly_unstarted_leases(&self, index: ChildIndex) -> Vec<TaskIndex> {
+        let child = self.children.get(index);
         if let Some(report) = &child.report {
             let keys = report.waiting.values().flatten();
-            return keys.filter_map(|key| self.task_at(*key, number)).collect();
+            return keys.filter_map(|key| self.task_at(*key, index)).collect();
         }
         // Foremen on earlier releases send no reports, so any of their tasks may be waiting.
         let is_foreman = child.kind == ChildKind::Foreman;
@@ -290,7 +301,7 @@ impl Scheduler {
             return Vec::new();
         }
         let classes = BTreeSet::from_iter(child.prefetched_by_class().map(|(class, _)| class));
-        let mut tasks: Vec<u32> = (self.tasks.iter(&child.leases))
+        let mut tasks: Vec<TaskIndex> = (self.tasks.iter(&child.leases))
             .filter(|task| is_foreman || classes.contains(&self.tasks.get(*task).class))
             .filter(|task| !self.is_speculative_copy(*task))
             // Skip tasks whose large inputs a site is still fetching, because `overdue` handles
@@ -302,13 +313,13 @@ impl Scheduler {
     }
 
     /// Returns a task's index if the task is leased to `child`.
-    pub(super) fn task_at(&self, key: TaskKey, child: u32) -> Option<u32> {
+    pub(super) fn task_at(&self, key: TaskKey, child: ChildIndex) -> Option<TaskIndex> {
         let task = self.tasks.find(key)?;
         (self.tasks.get(task).state.child() == Some(child)).then_some(task)
     }
 
     /// Stops prefetching a class, because its tasks take longer than estimated.
-    fn stop_prefetching(&mut self, class: u32) {
+    fn stop_prefetching(&mut self, class: ClassId) {
         let class = self.classes.get_mut(class);
         class.was_recalled = true;
         self.categories.get_mut(class.category).run_times.restart();

@@ -21,24 +21,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_proto::machine::Deadline;
 use muster_proto::{Span, Time};
 
+use super::indices::{ChildIndex, TaskIndex};
 use super::placement::SlotKind;
 use super::resource_sum::Occupancy;
 use super::task_table::SchedulingState;
-use super::{ChildKind, Placement, Scheduler, TaskInputs};
+use super::{ChildKind, ClassId, Placement, Scheduler, TaskInputs};
 
 /// The reserved workers.
 #[derive(Debug, Default)]
 pub(super) struct Reservations {
-    /// Maps each reserved worker's index to the reserving class and the worker's predicted opening.
-    by_worker: BTreeMap<u32, (u32, Opening)>,
-    by_class: BTreeMap<u32, BTreeSet<Opening>>,
+    /// Maps each reserved worker to the reserving class and the worker's predicted opening.
+    by_worker: BTreeMap<ChildIndex, (ClassId, Opening)>,
+    by_class: BTreeMap<ClassId, BTreeSet<Opening>>,
     /// When to try backfill again. The predicted gaps grow when tasks run longer than expected.
     review_at: Option<Time>,
     /// Workers that other classes must reconsider, usually because they are no longer reserved.
-    released: Vec<u32>,
+    released: Vec<ChildIndex>,
     /// The planned hand-overs. Maps a class to the foreman that gets the class's first task after
     /// this pass.
-    planned_hand_overs: BTreeMap<u32, u32>,
+    planned_hand_overs: BTreeMap<ClassId, ChildIndex>,
     /// Prefetched tasks that reserved workers should return.
     to_recall: Vec<Placement>,
 }
@@ -49,13 +50,13 @@ struct Opening {
     at: Time,
     /// The number of tasks that have to end first.
     endings: u32,
-    worker: u32,
+    worker: ChildIndex,
 }
 
 impl Reservations {
     /// Records that a task of `class` is leased to `child`. The class now needs one reservation
     /// less. Any reservation of the child ends too, because its predicted opening is out of date.
-    pub fn note_lease(&mut self, class: u32, child: u32) {
+    pub fn note_lease(&mut self, class: ClassId, child: ChildIndex) {
         if self.by_worker.is_empty() {
             return;
         }
@@ -66,14 +67,14 @@ impl Reservations {
     }
 
     /// Ends the reservation of a worker, if it has one.
-    pub fn release(&mut self, worker: u32) {
+    pub fn release(&mut self, worker: ChildIndex) {
         if self.remove(worker) {
             self.released.push(worker);
         }
     }
 
     /// Ends reservations until each class has at most as many as `allowed` says.
-    pub fn trim(&mut self, allowed: impl Fn(u32) -> u32) {
+    pub fn trim(&mut self, allowed: impl Fn(ClassId) -> u32) {
         for class in Vec::from_iter(self.by_class.keys().copied()) {
             for _ in allowed(class)..self.count(class) {
                 self.release_latest(class);
@@ -82,7 +83,7 @@ impl Reservations {
     }
 
     /// Forgets a child that has left.
-    pub fn forget_child(&mut self, child: u32) {
+    pub fn forget_child(&mut self, child: ChildIndex) {
         self.remove(child);
         self.released.retain(|released| *released != child);
     }
@@ -102,13 +103,13 @@ impl Reservations {
     }
 
     /// Takes a worker whose reservation has ended, or that is due for another try at backfill.
-    pub fn pop_released(&mut self) -> Option<u32> {
+    pub fn pop_released(&mut self) -> Option<ChildIndex> {
         self.released.pop()
     }
 
     /// Reserves the worker of `opening` if the class needs it. A class needs the `tasks_ahead`
     /// workers with the earliest openings. Returns whether this worker is among them.
-    fn reserve_if_needed(&mut self, class: u32, opening: Opening, tasks_ahead: u32) -> bool {
+    fn reserve_if_needed(&mut self, class: ClassId, opening: Opening, tasks_ahead: u32) -> bool {
         let was_reserved = self.class_at(opening.worker) == Some(class);
         if was_reserved {
             self.insert(class, opening);
@@ -126,13 +127,13 @@ impl Reservations {
         is_needed
     }
 
-    fn insert(&mut self, class: u32, opening: Opening) {
+    fn insert(&mut self, class: ClassId, opening: Opening) {
         self.remove(opening.worker);
         self.by_worker.insert(opening.worker, (class, opening));
         self.by_class.entry(class).or_default().insert(opening);
     }
 
-    fn remove(&mut self, worker: u32) -> bool {
+    fn remove(&mut self, worker: ChildIndex) -> bool {
         let Some((class, opening)) = self.by_worker.remove(&worker) else {
             return false;
         };
@@ -145,23 +146,23 @@ impl Reservations {
     }
 
     /// Releases the class's worker that has the latest opening.
-    fn release_latest(&mut self, class: u32) {
+    fn release_latest(&mut self, class: ClassId) {
         if let Some(latest) = self.by_class.get(&class).and_then(BTreeSet::last) {
             self.release(latest.worker);
         }
     }
 
     /// Returns a worker that should have had enough free resources for the class by now.
-    fn overdue(&self, now: Time, class: u32) -> Option<u32> {
+    fn overdue(&self, now: Time, class: ClassId) -> Option<ChildIndex> {
         let first = self.by_class.get(&class)?.first()?;
         (first.at < now).then_some(first.worker)
     }
 
-    pub fn class_at(&self, worker: u32) -> Option<u32> {
+    pub fn class_at(&self, worker: ChildIndex) -> Option<ClassId> {
         self.by_worker.get(&worker).map(|(class, _)| *class)
     }
 
-    pub fn count(&self, class: u32) -> u32 {
+    pub fn count(&self, class: ClassId) -> u32 {
         self.by_class.get(&class).map_or(0, |openings| openings.len() as u32)
     }
 }
@@ -169,7 +170,7 @@ impl Reservations {
 impl Scheduler {
     /// Returns whether the next task of `class` may take a free slot at `child` without delaying
     /// the blocked classes that rank higher. Reserves the child if a blocked class needs it.
-    pub(super) fn may_take_slot(&mut self, class: u32, child: u32) -> bool {
+    pub(super) fn may_take_slot(&mut self, class: ClassId, child: ChildIndex) -> bool {
         for index in 0..self.pass.blocked.len() {
             let blocked = self.pass.blocked[index];
             if blocked == class {
@@ -212,7 +213,7 @@ impl Scheduler {
         {
             return;
         }
-        for child in self.children.numbers().into_iter().take(CHILDREN_SEARCHED_MAX) {
+        for child in self.children.indices().into_iter().take(CHILDREN_SEARCHED_MAX) {
             if self.children.get(child).prefetched_leases() == 0
                 || !self.is_larger_than_others(class, child)
                 || !self.waits_for_room(class, child)
@@ -233,9 +234,9 @@ impl Scheduler {
                 return self.plan_hand_over(class, child);
             }
             let running = BTreeSet::from_iter(self.running_leases(holder));
-            for number in self.tasks.iter(&holder.leases) {
-                let task = self.tasks.get(number);
-                if task.class != class && !running.contains(&number) {
+            for index in self.tasks.iter(&holder.leases) {
+                let task = self.tasks.get(index);
+                if task.class != class && !running.contains(&index) {
                     self.reservations.to_recall.push(Placement { key: task.key, child: holder.id });
                 }
             }
@@ -253,7 +254,7 @@ impl Scheduler {
         }
         for (foreman, waiting) in self.take_new_backlogs() {
             for class in self.pass.blocked.clone() {
-                let cores_of = |class: u32| {
+                let cores_of = |class: ClassId| {
                     u64::from(self.classes.get(class).spec.request.resources.cores_milli)
                 };
                 let mut wide_count = 0;
@@ -285,7 +286,7 @@ impl Scheduler {
     ///
     /// If the class's run time is unknown, a single task may start in a gap of at least
     /// `PROBED_GAP_MIN` to measure it. Without this probe, even a long gap might stay unused.
-    fn backfill_time(&self, class: u32) -> Option<Span> {
+    fn backfill_time(&self, class: ClassId) -> Option<Span> {
         let may_probe = self.classes.get(class).leased == 0;
         self.run_time_bound(class).or(may_probe.then_some(PROBED_GAP_MIN))
     }
@@ -336,12 +337,12 @@ impl Scheduler {
     ///
     /// Other classes that already wait at the site are assumed to need one worker each, if they
     /// hold similar tasks of the same submitter and have at least the same priority.
-    fn has_worker_to_reserve(&self, class: u32, foreman: u32) -> bool {
+    fn has_worker_to_reserve(&self, class: ClassId, foreman: ChildIndex) -> bool {
         let site = self.children.get(foreman);
         let own = self.classes.get(class);
-        let is_ahead = |number: u32| {
-            let other = self.classes.get(number);
-            number != class
+        let is_ahead = |class_id: ClassId| {
+            let other = self.classes.get(class_id);
+            class_id != class
                 && (other.submitter_share, other.supply, other.category)
                     == (own.submitter_share, own.supply, own.category)
                 && other.spec.policy.priority >= own.spec.policy.priority
@@ -351,14 +352,14 @@ impl Scheduler {
         (ahead.count() as u64) < workers
     }
 
-    fn plan_hand_over(&mut self, class: u32, foreman: u32) {
+    fn plan_hand_over(&mut self, class: ClassId, foreman: ChildIndex) {
         let request = &self.classes.get(class).spec.request;
         if self.children.get_mut(foreman).class_leases(class, request).has_few_prefetched() {
             self.reservations.planned_hand_overs.entry(class).or_insert(foreman);
         }
     }
 
-    fn reserve(&mut self, class: u32, opening: Opening, tasks_ahead: u32) -> bool {
+    fn reserve(&mut self, class: ClassId, opening: Opening, tasks_ahead: u32) -> bool {
         // Update the overdue forecasts first, so that a worker whose task overruns can lose its
         // reservation to a better worker.
         while let Some(worker) = self.reservations.overdue(self.now, class) {
@@ -370,7 +371,7 @@ impl Scheduler {
 
     /// Counts the ready tasks in `class` that rank ahead of `rival`'s task at `position`. Stops
     /// counting once there are enough to justify one more reservation.
-    fn count_tasks_ahead(&self, class: u32, rival: u32, position: u64) -> u32 {
+    fn count_tasks_ahead(&self, class: ClassId, rival: ClassId, position: u64) -> u32 {
         let count_max = self.reservations.count(class) + 1;
         let own = self.classes.get(class);
         let rival = self.classes.get(rival);
@@ -405,7 +406,7 @@ impl Scheduler {
 
     /// Predicts when a worker will have enough free resources for a task of `class`, and what is
     /// occupied once that task has started.
-    fn forecast(&self, class: u32, worker: u32) -> (Opening, Occupancy) {
+    fn forecast(&self, class: ClassId, worker: ChildIndex) -> (Opening, Occupancy) {
         let child = self.children.get(worker);
         let request = &self.classes.get(class).spec.request;
         let running = self.running_leases(child).into_iter();
@@ -426,7 +427,7 @@ impl Scheduler {
 
     /// Predicts when a leased task will end, from its time limit or its category's run times. For
     /// an overdue or unmeasured task, extrapolates from the time that it has run so far.
-    fn expected_end(&self, task: u32) -> Time {
+    fn expected_end(&self, task: TaskIndex) -> Time {
         let task = self.tasks.get(task);
         let (SchedulingState::Leased { since, .. } | SchedulingState::Running { since, .. }) =
             task.state
@@ -447,7 +448,7 @@ impl Scheduler {
 
     /// Returns whether a class needs more of any resource than some class that is leased to
     /// `child`.
-    fn is_larger_than_others(&self, class: u32, child: u32) -> bool {
+    fn is_larger_than_others(&self, class: ClassId, child: ChildIndex) -> bool {
         let request = &self.classes.get(class).spec.request;
         let leased =
             self.children.get(child).leased_classes().map(|(other, _)| self.classes.get(other));
@@ -459,7 +460,7 @@ impl Scheduler {
     }
 
     /// Whether a child could run a task of a class if it had fewer other tasks.
-    pub(super) fn waits_for_room(&mut self, class: u32, child: u32) -> bool {
+    pub(super) fn waits_for_room(&mut self, class: ClassId, child: ChildIndex) -> bool {
         let request = &self.classes.get(class).spec.request;
         !self.children.get_mut(child).has_free_slot(class, request)
             && self.could_run(class, self.children.get(child))

@@ -19,6 +19,8 @@ use muster_proto::wire::{ReserveOffer, WaitingTasks};
 use muster_proto::{Capabilities, Span, TaskKey};
 use rustc_hash::FxHashMap;
 
+use super::indices::{ChildIndex, SubmitterIndex, TaskIndex};
+use super::ladder::StepId;
 use super::placement::SlotKind;
 use super::task_table::{NO_TASK, SchedulingState, default_position};
 use super::{ChildId, ClassId, Scheduler};
@@ -37,8 +39,8 @@ pub enum ReserveHint {
 /// The waiting tasks that are in a reserve.
 #[derive(Debug, Default)]
 pub(super) struct ReservedTasks {
-    /// Every task in a reserve, by task index. The value is `Some` if a site has the task's inputs.
-    by_task: FxHashMap<u32, Option<StagedTask>>,
+    /// Every task in a reserve. The value is `Some` if a site has the task's inputs.
+    by_task: FxHashMap<TaskIndex, Option<StagedTask>>,
     staged: BTreeSet<StagedTask>,
     /// Tasks that have left their queue, and so their reserve, since the last `take_unreserved`.
     unreserved: Vec<TaskKey>,
@@ -49,21 +51,21 @@ pub(super) struct ReservedTasks {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct StagedTask {
     child: ChildId,
-    step: u32,
+    step: StepId,
     position: u64,
-    task: u32,
+    task: TaskIndex,
 }
 
 impl ReservedTasks {
     /// Records that a task has left its queue, which also removes it from its reserve.
     #[inline]
-    pub fn note_departure(&mut self, task: u32, key: TaskKey) {
+    pub fn note_departure(&mut self, task: TaskIndex, key: TaskKey) {
         if !self.by_task.is_empty() && self.remove(task) {
             self.unreserved.push(key);
         }
     }
 
-    fn remove(&mut self, task: u32) -> bool {
+    fn remove(&mut self, task: TaskIndex) -> bool {
         let removed = self.by_task.remove(&task);
         if let Some(Some(staged)) = &removed {
             self.staged.remove(staged);
@@ -118,9 +120,9 @@ impl Scheduler {
     /// Describes a class's tasks. Returns `None` if they cannot be in a reserve, because they have
     /// a limit that only the master can enforce.
     pub fn describe_reservable(&self, class: ClassId) -> Option<WaitingTasks> {
-        let spec = &self.classes.get(class.0).spec;
+        let spec = &self.classes.get(class).spec;
         (spec.group.is_none() && spec.project_resources.is_empty())
-            .then(|| self.describe_class(class.0))
+            .then(|| self.describe_class(class))
     }
 
     /// Whether a task needs a resource that is limited across the whole project, such as a licence.
@@ -137,21 +139,21 @@ impl Scheduler {
         child: ChildId,
         offer: &ReserveOffer,
     ) -> ReserveSlots {
-        let Some(child) = self.children.find(child).map(|number| self.children.get(number)) else {
+        let Some(child) = self.children.find(child).map(|index| self.children.get(index)) else {
             return ReserveSlots::default();
         };
-        let entry = self.classes.get(class.0);
+        let entry = self.classes.get(class);
         let request = &entry.spec.request;
         // Skip the capability check for a site without workers, which reports no capabilities yet.
         let lacks_capabilities =
             child.capabilities != Capabilities::NONE && !child.capabilities.contains(entry.needs);
         if lacks_capabilities
             || child.has_name_among(&entry.spec.excluded)
-            || Self::failing_until(class.0, child).is_some()
+            || Self::failing_until(class, child).is_some()
         {
             return ReserveSlots::default();
         }
-        let current_slots = child.class_slots(class.0, request);
+        let current_slots = child.class_slots(class, request);
         let fitting = child.shapes.iter().filter(|(shape, _)| request.resources.fits(shape));
         let workers: u32 = fitting.map(|(_, count)| count).sum();
         let slots_per_worker = (current_slots / workers.max(1)).max(1);
@@ -170,7 +172,7 @@ impl Scheduler {
     /// scaled by this site's relative speed. The speed is computed from long-term means, because a
     /// noisy estimate would keep moving tasks and their inputs between reserves.
     pub fn reserve_run_time(&self, class: ClassId, child: ChildId) -> Option<Span> {
-        let category = self.classes.get(class.0).category;
+        let category = self.classes.get(class).category;
         let times_everywhere = &self.categories.get(category).run_times;
         let times_here = self.children.get(self.children.find(child)?).run_times.get(category);
         let means = times_here
@@ -188,11 +190,11 @@ impl Scheduler {
     /// with other tasks.
     pub(super) fn own_reserved_task(
         &mut self,
-        first: u32,
-        suited: Option<u32>,
-        child: u32,
+        first: TaskIndex,
+        suited: Option<TaskIndex>,
+        child: ChildIndex,
         kind: SlotKind,
-    ) -> Option<u32> {
+    ) -> Option<TaskIndex> {
         if self.reserved.staged.is_empty()
             || suited.is_some_and(|task| self.file_groups.is_shared(task))
         {
@@ -213,14 +215,14 @@ impl Scheduler {
     }
 
     /// Whether a waiting task is in the reserve of a disconnected site.
-    pub(super) fn goes_last(&self, task: u32) -> bool {
+    pub(super) fn goes_last(&self, task: TaskIndex) -> bool {
         self.tasks.position(task) == last_position(self.tasks.get(task).key)
     }
 
     /// Returns whether a site may skip from the task `first` to `position`. It may skip one round.
     /// For example, with 100 cores in total and 4 cores per task, it may skip 25 tasks. Only tasks
     /// with the same submitter and priority as `first` are counted.
-    fn is_within_round(&self, first: u32, position: u64) -> bool {
+    fn is_within_round(&self, first: TaskIndex, position: u64) -> bool {
         let class = self.tasks.get(first).class;
         let cores_milli = self.classes.get(class).spec.request.resources.cores_milli.max(1);
         let tasks_per_round = self.total_resources.to_resources().cores_milli / cores_milli;
@@ -253,10 +255,9 @@ fn last_position(key: TaskKey) -> u64 {
 #[derive(Debug)]
 pub struct QueueWalk<'a> {
     sched: &'a Scheduler,
-    /// For each priority and submitter, a heap with the next task of each class, as `(queue
-    /// position, task index)`.
-    queues: BTreeMap<SubmitterTurn, BinaryHeap<Reverse<(u64, u32)>>>,
-    skipped: BTreeSet<u32>,
+    /// For each priority and submitter, a heap with the next task of each class, by queue position.
+    queues: BTreeMap<SubmitterTurn, BinaryHeap<Reverse<(u64, TaskIndex)>>>,
+    skipped: BTreeSet<ClassId>,
 }
 
 /// Orders the submitters. `core_time` sums the expected core time of their tasks visited so far.
@@ -264,7 +265,7 @@ pub struct QueueWalk<'a> {
 struct SubmitterTurn {
     priority: Reverse<i32>,
     core_time: u128,
-    person: u32,
+    person: SubmitterIndex,
 }
 
 impl<'a> QueueWalk<'a> {
@@ -283,7 +284,7 @@ impl<'a> QueueWalk<'a> {
 
     /// Leaves out the remaining tasks of a class.
     pub fn skip_class(&mut self, class: ClassId) {
-        self.skipped.insert(class.0);
+        self.skipped.insert(class);
     }
 }
 
@@ -295,12 +296,12 @@ impl Iterator for QueueWalk<'_> {
         loop {
             let (mut turn, mut heads) = self.queues.pop_first()?;
             let mut popped = std::iter::from_fn(|| heads.pop()).map(|Reverse((_, task))| task);
-            let Some(number) = popped.find(|task| !self.skipped.contains(&tasks.get(*task).class))
+            let Some(index) = popped.find(|task| !self.skipped.contains(&tasks.get(*task).class))
             else {
                 continue;
             };
-            let task = tasks.get(number);
-            let next = tasks.next(number);
+            let task = tasks.get(index);
+            let next = tasks.next(index);
             if next != NO_TASK {
                 heads.push(Reverse((tasks.position(next), next)));
             }
@@ -313,7 +314,7 @@ impl Iterator for QueueWalk<'_> {
             if self.sched.moves_of(task.key) == 0
                 && !self.sched.too_small_disks.contains_key(&task.key)
             {
-                return Some((task.key, ClassId(task.class)));
+                return Some((task.key, task.class));
             }
         }
     }

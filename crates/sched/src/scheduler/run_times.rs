@@ -6,6 +6,7 @@ use std::sync::Arc;
 use muster_proto::Span;
 
 use super::estimates::CategoryEstimate;
+use super::indices::{CategoryIndex, Slab};
 use super::quarantine::EndCounts;
 
 /// Tracks the arithmetic mean and an exponential moving average of run times.
@@ -70,30 +71,28 @@ pub(super) struct Category {
     pub ends: EndCounts,
 }
 
-/// Every category, by number and by name.
+/// Every category, by index and by name.
 ///
 /// A category is kept after its last class is removed, so that later tasks can use its run times.
 /// Up to [`CATEGORIES_KEPT_MAX`] such idle categories are kept.
 #[derive(Debug, Default)]
 pub(super) struct Categories {
-    categories: Vec<Option<Category>>,
-    free_numbers: Vec<u32>,
-    by_name: BTreeMap<Arc<str>, u32>,
+    categories: Slab<CategoryIndex, Category>,
+    by_name: BTreeMap<Arc<str>, CategoryIndex>,
     /// Categories without a class, keyed by `idle_since`.
-    idle: BTreeMap<u64, u32>,
+    idle: BTreeMap<u64, CategoryIndex>,
     /// A logical clock that advances with each `release`. It orders the idle categories by age.
     clock: u64,
 }
 
 impl Categories {
-    /// Adds a class to a category, creating the category if necessary. Returns the category's
-    /// number.
-    pub fn acquire(&mut self, name: &str) -> u32 {
-        if let Some(number) = self.by_name.get(name).copied() {
-            let idle_since = self.get(number).idle_since;
-            self.get_mut(number).class_count += 1;
+    /// Adds a class to a category, creating the category if necessary.
+    pub fn acquire(&mut self, name: &str) -> CategoryIndex {
+        if let Some(index) = self.by_name.get(name).copied() {
+            let idle_since = self.get(index).idle_since;
+            self.get_mut(index).class_count += 1;
             self.idle.remove(&idle_since);
-            return number;
+            return index;
         }
         let name: Arc<str> = name.into();
         let category = Category {
@@ -104,44 +103,39 @@ impl Categories {
             estimate: CategoryEstimate::default(),
             ends: EndCounts::default(),
         };
-        let number = self.free_numbers.pop().unwrap_or(self.categories.len() as u32);
-        if number as usize == self.categories.len() {
-            self.categories.push(None);
-        }
-        self.categories[number as usize] = Some(category);
-        self.by_name.insert(name, number);
-        number
+        let index = self.categories.insert(category);
+        self.by_name.insert(name, index);
+        index
     }
 
     /// Removes a class from a category. Returns the idle category that was evicted to stay within
     /// the limit, if any.
-    pub fn release(&mut self, number: u32) -> Option<u32> {
+    pub fn release(&mut self, index: CategoryIndex) -> Option<CategoryIndex> {
         self.clock += 1;
         let now = self.clock;
-        let category = self.get_mut(number);
+        let category = self.get_mut(index);
         category.class_count -= 1;
         if category.class_count > 0 {
             return None;
         }
         category.idle_since = now;
-        self.idle.insert(now, number);
+        self.idle.insert(now, index);
         if self.idle.len() <= CATEGORIES_KEPT_MAX {
             return None;
         }
         let (_, oldest) = self.idle.pop_first()?;
-        if let Some(category) = self.categories[oldest as usize].take() {
+        if let Some(category) = self.categories.remove(oldest) {
             self.by_name.remove(&category.name);
         }
-        self.free_numbers.push(oldest);
         Some(oldest)
     }
 
-    pub fn get(&self, number: u32) -> &Category {
-        self.categories[number as usize].as_ref().expect("a class's category is known")
+    pub fn get(&self, index: CategoryIndex) -> &Category {
+        &self.categories[index]
     }
 
-    pub fn get_mut(&mut self, number: u32) -> &mut Category {
-        self.categories[number as usize].as_mut().expect("a class's category is known")
+    pub fn get_mut(&mut self, index: CategoryIndex) -> &mut Category {
+        &mut self.categories[index]
     }
 }
 

@@ -23,7 +23,9 @@ use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use muster_proto::sizes::Size;
 use smallvec::SmallVec;
 
-use super::ladder::{Ladder, Step};
+use super::ClassId;
+use super::indices::{ProjectIndex, SubmitterIndex};
+use super::ladder::{Ladder, Step, StepId};
 use super::scarcity::Supply;
 
 /// The static part of a class's sort key.
@@ -31,26 +33,24 @@ use super::scarcity::Supply;
 pub(super) struct Rank {
     /// Whether the workers that can run the class are scarce or ample.
     pub supply: Supply,
-    /// The index in `Shares` of the project, which is identified by its master.
-    pub master: u32,
+    pub master: ProjectIndex,
     pub priority: Reverse<i32>,
-    /// The index in `Shares` of the person who submitted the tasks.
-    pub person: u32,
+    pub person: SubmitterIndex,
     /// The queue position of the class's first task.
     pub position: u64,
-    pub class: u32,
-    pub step: u32,
+    pub class: ClassId,
+    pub step: StepId,
 }
 
 impl Rank {
     /// Returns the greatest rank that has the same project, priority and person.
     fn end_of_person(self) -> Rank {
-        Rank { position: u64::MAX, class: u32::MAX, ..self }
+        Rank { position: u64::MAX, class: ClassId(u32::MAX), ..self }
     }
 
     /// Returns the greatest rank that has the same project and priority.
     fn end_of_priority(self) -> Rank {
-        Rank { person: u32::MAX, ..self.end_of_person() }
+        Rank { person: SubmitterIndex(u32::MAX), ..self.end_of_person() }
     }
 
     /// Returns the greatest rank that has the same project.
@@ -81,8 +81,8 @@ pub(super) struct ServiceOrder {
     all: BTreeSet<Rank>,
     /// The classes that passes consider: `all` without `parked`.
     open: BTreeSet<Rank>,
-    /// The numbers of the classes that are set aside because no worker can run them.
-    parked: BTreeSet<u32>,
+    /// The classes that are set aside because no worker can run them.
+    parked: BTreeSet<ClassId>,
     /// Indexes the open and the parked classes by size, so that a pass can skip classes that are
     /// too large. Kept only while there are many classes.
     ladders: Option<Ladders>,
@@ -109,8 +109,8 @@ impl ServiceOrder {
         &self.open
     }
 
-    /// Returns the numbers of the parked classes.
-    pub fn parked(&self) -> &BTreeSet<u32> {
+    /// Returns the parked classes.
+    pub fn parked(&self) -> &BTreeSet<ClassId> {
         &self.parked
     }
 
@@ -136,7 +136,7 @@ impl ServiceOrder {
 
     /// Builds the ladders when there are many classes, and drops them when there are few, so that
     /// ordinary workloads do not pay for them.
-    pub fn update_ladders(&mut self, size_of: impl Fn(u32) -> Size) {
+    pub fn update_ladders(&mut self, size_of: impl Fn(ClassId) -> Size) {
         if self.all.len() < LADDER_CLASSES_MIN / 2 {
             self.ladders = None;
         } else if self.all.len() >= LADDER_CLASSES_MIN && self.ladders.is_none() {
@@ -165,7 +165,7 @@ impl ServiceOrder {
     }
 
     /// Undoes `park`.
-    pub fn unpark(&mut self, class: u32, rank: Option<Rank>, size: Size) {
+    pub fn unpark(&mut self, class: ClassId, rank: Option<Rank>, size: Size) {
         self.replace(rank, None, size);
         self.parked.remove(&class);
         self.replace(None, rank, size);
@@ -177,7 +177,7 @@ impl ServiceOrder {
         self.open.range((Excluded(rank), Unbounded)).take_while(move |next| **next <= end)
     }
 
-    fn ladder_of(&mut self, class: u32) -> Option<&mut Ladder> {
+    fn ladder_of(&mut self, class: ClassId) -> Option<&mut Ladder> {
         let ladders = self.ladders.as_mut()?;
         Some(if self.parked.contains(&class) { &mut ladders.parked } else { &mut ladders.open })
     }

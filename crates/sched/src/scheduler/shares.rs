@@ -23,24 +23,23 @@ use muster_proto::fit::Request;
 use muster_proto::limits::SHARING_PEOPLE_MAX;
 use muster_proto::{MasterId, Resources, Span, Time};
 
+use super::indices::{ProjectIndex, Slab, SubmitterIndex, TableIndex};
 use super::resource_sum::ResourceSum;
 use super::run_times::RunTimes;
 use super::{ChildId, ChildKind, Scheduler};
 
 /// The usage of all projects, or of all submitters. A holder exists while it has at least one
-/// class. Callers identify a holder by its key `K`, or by its number, which is its index in
-/// `holders`.
+/// class. Callers identify a holder by its key `K`, or by its index `I`.
 #[derive(Debug, Default)]
-pub(super) struct Shares<K> {
-    holders: Vec<Option<Share>>,
-    free_numbers: Vec<u32>,
-    by_key: BTreeMap<K, u32>,
+pub(super) struct Shares<K, I> {
+    holders: Slab<I, Share>,
+    by_key: BTreeMap<K, I>,
     weights: BTreeMap<K, u32>,
     /// What holders use at other sites. A holder may be listed before its first class exists.
     elsewhere: BTreeMap<K, ResourceSum>,
-    /// Maps a group id to the holders that compete with each other, such as the submitters of one
-    /// project.
-    groups: BTreeMap<u32, Vec<u32>>,
+    /// The groups of holders that compete with each other. Submitters are grouped by their project,
+    /// and all projects are in one group.
+    groups: BTreeMap<ProjectIndex, Vec<I>>,
     /// The time up to which `accumulated_usage` is counted.
     charged_until: Time,
     /// The longest typical run time among all holders, as of `charged_until`.
@@ -50,7 +49,7 @@ pub(super) struct Shares<K> {
 /// The resource usage of one holder.
 #[derive(Debug, Default)]
 pub(super) struct Share {
-    group: u32,
+    group: ProjectIndex,
     weight: u32,
     class_count: u32,
     /// The number of the holder's classes that have ready tasks.
@@ -106,47 +105,42 @@ pub struct SharePercentages<K> {
     pub due_percent: u64,
 }
 
-impl<K: Ord + Clone> Shares<K> {
-    /// Adds a class to a holder, creating the holder if necessary. Returns the holder's number.
-    pub fn acquire(&mut self, key: K, group: u32) -> u32 {
-        if let Some(number) = self.by_key.get(&key).copied() {
-            self.get_mut(number).class_count += 1;
-            return number;
-        }
-        let number = self.free_numbers.pop().unwrap_or(self.holders.len() as u32);
-        if number as usize == self.holders.len() {
-            self.holders.push(None);
+impl<K: Ord + Clone, I: TableIndex + Eq> Shares<K, I> {
+    /// Adds a class to a holder, creating the holder if necessary.
+    pub fn acquire(&mut self, key: K, group: ProjectIndex) -> I {
+        if let Some(index) = self.by_key.get(&key).copied() {
+            self.get_mut(index).class_count += 1;
+            return index;
         }
         let weight = self.weight(&key);
-        self.holders[number as usize] = Some(Share {
+        let index = self.holders.insert(Share {
             group,
             weight,
             class_count: 1,
             elsewhere: self.elsewhere.get(&key).copied().unwrap_or_default(),
             ..Share::default()
         });
-        self.by_key.insert(key, number);
-        self.groups.entry(group).or_default().push(number);
-        number
+        self.by_key.insert(key, index);
+        self.groups.entry(group).or_default().push(index);
+        index
     }
 
     /// Removes a class from a holder, and removes the holder with its last class.
     pub fn release(&mut self, key: &K) {
-        let number = self.by_key[key];
-        let share = self.get_mut(number);
+        let index = self.by_key[key];
+        let share = self.get_mut(index);
         share.class_count -= 1;
         if share.class_count > 0 {
             return;
         }
         let group = share.group;
         let members = self.groups.entry(group).or_default();
-        members.retain(|member| *member != number);
+        members.retain(|member| *member != index);
         if members.is_empty() {
             self.groups.remove(&group);
         }
         self.by_key.remove(key);
-        self.holders[number as usize] = None;
-        self.free_numbers.push(number);
+        self.holders.remove(index);
     }
 
     /// Returns whether any holder competes with another.
@@ -157,15 +151,15 @@ impl<K: Ord + Clone> Shares<K> {
 
     /// The cores that the running tasks of all holders occupy, in thousandths.
     pub fn used_cores_milli(&self) -> u64 {
-        let shares = self.holders.iter().flatten();
+        let shares = self.holders.values();
         shares.map(|share| share.used.cores_milli).sum()
     }
 
     /// Sets a holder's weight, in thousandths of the default.
     pub fn set_weight(&mut self, key: K, weight: u32) {
         let weight = weight.max(1);
-        if let Some(number) = self.by_key.get(&key) {
-            self.get_mut(*number).weight = weight;
+        if let Some(index) = self.by_key.get(&key) {
+            self.get_mut(*index).weight = weight;
         }
         match weight {
             DEFAULT_WEIGHT => self.weights.remove(&key),
@@ -175,7 +169,7 @@ impl<K: Ord + Clone> Shares<K> {
 
     /// Returns the sort key `((the holder's cores + added_milli) / weight, end of its last task)`.
     pub fn weighted_cores(&self, key: &K, added_milli: u64) -> (u64, Time) {
-        let share = self.by_key.get(key).map(|number| self.get(*number));
+        let share = self.by_key.get(key).map(|index| self.get(*index));
         let (used, ended) = share.map_or((0, Time(0)), |share| {
             (share.used_everywhere().cores_milli, share.last_task_ended_at)
         });
@@ -187,15 +181,15 @@ impl<K: Ord + Clone> Shares<K> {
     /// tasks has just finished. If there are several, picks the one with the lowest usage. Returns
     /// that usage, and the time until which to wait for the new task.
     pub fn likely_to_submit(&self, total: &ResourceSum) -> Option<(u128, Time)> {
-        let holders = self.by_key.values().map(|number| (*number, self.get(*number)));
+        let holders = self.by_key.values().map(|index| (*index, self.get(*index)));
         holders
             .filter(|(_, share)| {
                 share.ready_classes == 0
                     && share.is_active
                     && share.last_task_ended_at + REPLY_WAIT > self.charged_until
             })
-            .map(|(number, share)| {
-                (self.expected_usage(number, total), share.last_task_ended_at + REPLY_WAIT)
+            .map(|(index, share)| {
+                (self.expected_usage(index, total), share.last_task_ended_at + REPLY_WAIT)
             })
             .min()
     }
@@ -205,14 +199,14 @@ impl<K: Ord + Clone> Shares<K> {
     pub fn charge_up_to(&mut self, now: Time, total: &ResourceSum) {
         let span = now.since(std::mem::replace(&mut self.charged_until, now));
         if !self.is_contended() {
-            for share in self.holders.iter_mut().flatten() {
+            for share in self.holders.values_mut() {
                 (share.accumulated_usage, share.current_share) = (0, 0);
             }
             return;
         }
         self.longest_run_time = RUN_TIME_MIN;
         let mut used = ResourceSum::default();
-        for share in self.holders.iter_mut().flatten() {
+        for share in self.holders.values_mut() {
             used.add_sum(&share.used);
             share.accumulated_usage += share.charge(share.current_share, span);
             self.longest_run_time =
@@ -230,20 +224,20 @@ impl<K: Ord + Clone> Shares<K> {
     /// of a pass.
     pub fn record_dominant_shares(&mut self, total: &ResourceSum) {
         if self.is_contended() {
-            for share in self.holders.iter_mut().flatten() {
+            for share in self.holders.values_mut() {
                 share.current_share = share.dominant_share_of(share.used_everywhere(), total);
             }
         }
     }
 
-    fn find_contested(&mut self, members: &[u32], used: &ResourceSum, total: &ResourceSum) {
+    fn find_contested(&mut self, members: &[I], used: &ResourceSum, total: &ResourceSum) {
         let mut wanted = ResourceSum::default();
-        for share in members.iter().map(|number| self.get(*number)) {
+        for share in members.iter().map(|index| self.get(*index)) {
             wanted.add_sum(&share.queued);
             wanted.add_sum(&share.prefetched);
         }
-        for number in members {
-            let share = self.get_mut(*number);
+        for index in members {
+            let share = self.get_mut(*index);
             share.contested = wanted;
             share.contested.subtract_sum(&share.queued);
             share.contested.subtract_sum(&share.prefetched);
@@ -257,16 +251,16 @@ impl<K: Ord + Clone> Shares<K> {
     /// When an idle holder becomes active, its usage is raised to the lowest usage among the active
     /// holders. In addition, credit is limited to `CREDIT_UNITS_MAX` units for a holder with ready
     /// tasks, and to one unit otherwise. A unit is the use of all workers for `longest_run_time`.
-    fn limit_credit(&mut self, now: Time, members: &[u32]) {
+    fn limit_credit(&mut self, now: Time, members: &[I]) {
         let active =
-            || members.iter().map(|number| self.get(*number)).filter(|share| share.is_active);
+            || members.iter().map(|index| self.get(*index)).filter(|share| share.is_active);
         let leader = active().max_by_key(|share| share.accumulated_usage);
         let (max_usage, credit_unit) = leader.map_or((0, 0), |share| {
             (share.accumulated_usage, share.charge(WHOLE, self.longest_run_time))
         });
         let min_usage = active().map(|share| share.accumulated_usage).min().unwrap_or(0);
-        for number in members {
-            let share = self.get_mut(*number);
+        for index in members {
+            let share = self.get_mut(*index);
             let has_tasks = share.ready_classes > 0 || share.used != ResourceSum::default();
             let is_active_now =
                 has_tasks || share.is_active && share.last_task_ended_at + CREDIT_EXPIRY > now;
@@ -290,11 +284,11 @@ impl<K: Ord + Clone> Shares<K> {
     }
 
     /// Returns a holder's weighted usage, including the advance charge for its leased tasks.
-    pub fn expected_usage(&self, number: u32, total: &ResourceSum) -> u128 {
+    pub fn expected_usage(&self, index: I, total: &ResourceSum) -> u128 {
         if !self.is_contended() {
             return 0;
         }
-        let share = self.get(number);
+        let share = self.get(index);
         let run_time = share.run_times.recent().unwrap_or(self.longest_run_time);
         share.accumulated_usage
             + share.charge(
@@ -305,16 +299,10 @@ impl<K: Ord + Clone> Shares<K> {
     }
 
     /// Returns how many tasks with this request a holder may start before it is `rival`'s turn.
-    pub fn tasks_before(
-        &self,
-        number: u32,
-        rival: u32,
-        request: &Request,
-        total: &ResourceSum,
-    ) -> u32 {
+    pub fn tasks_before(&self, index: I, rival: I, request: &Request, total: &ResourceSum) -> u32 {
         let lead =
-            self.expected_usage(rival, total).saturating_sub(self.expected_usage(number, total));
-        let share = self.get(number);
+            self.expected_usage(rival, total).saturating_sub(self.expected_usage(index, total));
+        let share = self.get(index);
         let charge_per_task = share.charge(
             share.dominant_share_of(ResourceSum::of(request), total),
             self.longest_run_time,
@@ -325,7 +313,7 @@ impl<K: Ord + Clone> Shares<K> {
     /// Returns the actual and the fair share in percent for each active holder. Returns
     /// nothing unless several holders are active.
     pub fn share_percentages(&self, total: &ResourceSum) -> Vec<SharePercentages<K>> {
-        let holders = self.by_key.iter().map(|(key, number)| (key, self.get(*number)));
+        let holders = self.by_key.iter().map(|(key, index)| (key, self.get(*index)));
         let active = Vec::from_iter(holders.filter(|(_, share)| share.is_active));
         if active.len() < 2 {
             return Vec::new();
@@ -341,12 +329,12 @@ impl<K: Ord + Clone> Shares<K> {
         active.into_iter().map(percentages).collect()
     }
 
-    pub fn get_mut(&mut self, number: u32) -> &mut Share {
-        self.holders[number as usize].as_mut().expect("a holder is used only while it has classes")
+    pub fn get_mut(&mut self, index: I) -> &mut Share {
+        &mut self.holders[index]
     }
 
-    fn get(&self, number: u32) -> &Share {
-        self.holders[number as usize].as_ref().expect("a holder is used only while it has classes")
+    fn get(&self, index: I) -> &Share {
+        &self.holders[index]
     }
 
     fn weight(&self, key: &K) -> u32 {
@@ -361,7 +349,7 @@ impl Scheduler {
     /// The list is empty if fewer than two submitters have tasks at that foreman.
     pub fn usage_elsewhere(&self, master: MasterId, child: ChildId) -> Vec<(String, Resources)> {
         let people = &self.classes.submitters;
-        let child = self.children.find(child).map(|number| self.children.get(number));
+        let child = self.children.find(child).map(|index| self.children.get(index));
         let Some(child) =
             child.filter(|child| child.kind == ChildKind::Foreman && people.is_contended())
         else {
@@ -388,12 +376,11 @@ impl Scheduler {
             .collect()
     }
 
-    /// Sums the resources of a submitter's leases at all sites, for reporting to `site`. `person`
-    /// is the submitter's holder number.
+    /// Sums the resources of a submitter's leases at all sites, for reporting to `site`.
     ///
     /// Leases that are still waiting for a slot at other sites are left out. Otherwise every site
     /// would hold the person back because of tasks that are not running anywhere.
-    fn usage_for_site(&self, person: u32, site: ChildId) -> ResourceSum {
+    fn usage_for_site(&self, person: SubmitterIndex, site: ChildId) -> ResourceSum {
         let share = self.classes.submitters.get(person);
         let mut usage = share.used_everywhere();
         usage.add_sum(&share.prefetched);
@@ -416,8 +403,8 @@ impl Scheduler {
         let usage =
             usage.into_iter().map(|(name, used)| ((master, name), ResourceSum::of(&used.into())));
         people.elsewhere.extend(usage);
-        for (key, number) in &people.by_key {
-            if let Some(share) = &mut people.holders[*number as usize] {
+        for (key, index) in &people.by_key {
+            if let Some(share) = people.holders.get_mut(*index) {
                 share.elsewhere = people.elsewhere.get(key).copied().unwrap_or_default();
             }
         }

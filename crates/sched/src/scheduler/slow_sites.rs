@@ -13,7 +13,8 @@ use muster_proto::task::Algorithm;
 use muster_proto::{Span, Time};
 
 use super::estimates::scale;
-use super::{ChildId, Scheduler};
+use super::indices::{ChildIndex, SiteIndex};
+use super::{ChildId, ClassId, Scheduler};
 
 /// The children whose free slots are left unused.
 #[derive(Debug, Default)]
@@ -27,8 +28,8 @@ pub(super) struct SlowSites {
     review_at: Option<Time>,
     /// Whether this is a foreman's scheduler, which sees only the tasks that were leased to it.
     has_partial_queue: bool,
-    /// The last result of `other_sites`, keyed by `(class, site)`. Valid for one scheduling pass.
-    cached: Option<((u32, u32), Option<OtherSites>)>,
+    /// The last result of `other_sites`. Valid for one scheduling pass.
+    cached: Option<((ClassId, SiteIndex), Option<OtherSites>)>,
 }
 
 /// An estimate of how quickly the other sites would finish a class.
@@ -92,7 +93,7 @@ impl Scheduler {
     }
 
     /// Returns whether `child` should be held, leaving the class's next task to other sites.
-    pub(super) fn is_too_slow(&mut self, class: u32, child: u32) -> bool {
+    pub(super) fn is_too_slow(&mut self, class: ClassId, child: ChildIndex) -> bool {
         if self.estimates.site_count < 2
             || self.slow_sites.has_partial_queue
                 && self.children.get(child).kind == crate::ChildKind::Worker
@@ -100,7 +101,7 @@ impl Scheduler {
             return false;
         }
         let id = self.children.get(child).id;
-        let site = self.children.get(child).site_number;
+        let site = self.children.get(child).site_index;
         let typical_task = self.typical_task(class);
         let site_estimate = self.estimates.site(site);
         // A site can only be slow because of its CPUs or its file transfers.
@@ -155,7 +156,7 @@ impl Scheduler {
 
     /// Returns whether to use the child regardless of its speed, because the user chose it or the
     /// next task has already failed elsewhere.
-    fn ignores_speed(&self, class: u32, child: u32) -> bool {
+    fn ignores_speed(&self, class: ClassId, child: ChildIndex) -> bool {
         let class = self.classes.get(class);
         let policy = &class.spec.policy;
         let first = self.tasks.iter(&class.queue).next().map(|task| self.tasks.get(task).key);
@@ -169,7 +170,7 @@ impl Scheduler {
 
     /// Estimates how soon the other sites could finish a class. Returns `None` if no other site
     /// runs the class's category or has a slot for it.
-    fn other_sites(&mut self, class: u32, own_site: u32) -> Option<OtherSites> {
+    fn other_sites(&mut self, class: ClassId, own_site: SiteIndex) -> Option<OtherSites> {
         if let Some((key, others)) = self.slow_sites.cached
             && key == (class, own_site)
         {
@@ -211,14 +212,14 @@ impl Scheduler {
     }
 
     /// Counts the slots for a class at each site except `own_site`.
-    fn slots_by_site(&mut self, class: u32, own_site: u32) -> BTreeMap<u32, Slots> {
-        let mut sites: BTreeMap<u32, Slots> = BTreeMap::new();
-        for number in self.children.numbers() {
-            let child = self.children.get(number);
-            if child.site_number == own_site || !self.could_run(class, child) {
+    fn slots_by_site(&mut self, class: ClassId, own_site: SiteIndex) -> BTreeMap<SiteIndex, Slots> {
+        let mut sites: BTreeMap<SiteIndex, Slots> = BTreeMap::new();
+        for index in self.children.indices() {
+            let child = self.children.get(index);
+            if child.site_index == own_site || !self.could_run(class, child) {
                 continue;
             }
-            let slots = sites.entry(child.site_number).or_default();
+            let slots = sites.entry(child.site_index).or_default();
             let request = &self.classes.get(class).spec.request;
             let waiting = child.report.as_ref().map_or(0, |site| site.waiting_count());
             slots.total += u64::from(child.class_slots(class, request));
@@ -226,7 +227,7 @@ impl Scheduler {
             // Count free slots from our own leases, because a site's report lags behind. Use the
             // report only to rule out sites where tasks are waiting.
             if waiting == 0 && !self.slow_sites.is_held(child.id) {
-                slots.free += u64::from(self.children.get_mut(number).free_slots(class, request));
+                slots.free += u64::from(self.children.get_mut(index).free_slots(class, request));
             }
         }
         sites

@@ -2,44 +2,49 @@
 //! result.
 //!
 //! Internally, a speculative copy is a separate lease whose key is the task's key with the
-//! [`COPY_BIT`] bit set. Callers always use the original key. A `task: u32` is an index into the
-//! scheduler's task table.
+//! [`COPY_BIT`] bit set. Callers always use the original key.
 
 use muster_proto::{TaskId, TaskKey};
 
+use super::indices::{ChildIndex, TaskIndex};
 use super::task_table::SchedulingState;
-use super::{ChildId, ChildKind, Placement, Scheduler};
+use super::{ChildId, ChildKind, ClassId, Placement, Scheduler};
 
 impl Scheduler {
     /// Starts a speculative copy of a task at another child with a free slot, if there is one.
-    pub(super) fn start_speculative_copy(&mut self, task: u32) -> Option<Placement> {
+    pub(super) fn start_speculative_copy(&mut self, task: TaskIndex) -> Option<Placement> {
         // A copy counts against limits, such as the maximum number of running tasks.
         if self.blocking_limit(self.tasks.get(task).class).is_some() {
             return None;
         }
         // Besides counting the other children with a free slot, this fills `self.candidates`.
         self.count_other_free_children(task, CHILDREN_SEARCHED_MAX);
-        let free = self.candidates.iter().map(|child| child.number);
+        let free = self.candidates.iter().map(|child| child.index);
         // Prefer a worker, which is certain to start the copy. A foreman may have filled the slot
         // that it reported as free.
-        let child_number =
+        let child_index =
             free.min_by_key(|child| self.children.get(*child).kind != ChildKind::Worker)?;
         let key = self.tasks.get(task).key;
         let class = self.tasks.get(task).class;
-        Some(self.lease_copy(key, class, child_number))
+        Some(self.lease_copy(key, class, child_index))
     }
 
     /// Leases a copy of a task to a child. The original is either running or uploading its result.
-    pub(super) fn lease_copy(&mut self, key: TaskKey, class: u32, child_number: u32) -> Placement {
+    pub(super) fn lease_copy(
+        &mut self,
+        key: TaskKey,
+        class: ClassId,
+        child_index: ChildIndex,
+    ) -> Placement {
         if let Some(task) = self.tasks.find(key) {
             // Stop watching the original for slowness, because another copy would hardly be faster.
             self.unwatch(task);
         }
-        let state = SchedulingState::Leased { child: child_number, since: self.now };
+        let state = SchedulingState::Leased { child: child_index, since: self.now };
         let copy = self.tasks.insert(copy_key(key), class, state);
-        self.begin_lease(copy, child_number);
+        self.begin_lease(copy, child_index);
         self.speculated_tasks.insert(key);
-        let child = self.children.get(child_number).id;
+        let child = self.children.get(child_index).id;
         Placement { key, child }
     }
 
@@ -96,7 +101,7 @@ impl Scheduler {
     }
 
     /// Returns whether a lease is a speculative copy.
-    pub(super) fn is_speculative_copy(&self, task: u32) -> bool {
+    pub(super) fn is_speculative_copy(&self, task: TaskIndex) -> bool {
         self.tasks.get(task).key.task.0 >= COPY_BIT
     }
 }

@@ -17,9 +17,10 @@ use muster_proto::machine::Deadline;
 use muster_proto::{Span, TaskKey, Time};
 
 use super::class::{Class, WatchedAttempt};
+use super::indices::{ChildIndex, TaskIndex};
 use super::placement::SlotKind;
 use super::task_table::SchedulingState;
-use super::{ChildKind, Placement, Scheduler};
+use super::{ChildKind, ClassId, Placement, Scheduler};
 
 /// How often an attempt's limit may double while other tasks are queued. Without this bound, attempts
 /// that hang would gradually take all slots.
@@ -84,7 +85,7 @@ impl Scheduler {
         stragglers
     }
 
-    fn start_speculative_copies(&mut self, now: Time, class: u32, stragglers: &mut Stragglers) {
+    fn start_speculative_copies(&mut self, now: Time, class: ClassId, stragglers: &mut Stragglers) {
         while let Some(straggler) = self.next_straggler(class)
             && straggler.due <= now
         {
@@ -104,7 +105,7 @@ impl Scheduler {
 
     /// Counts the other children that have a free slot for a running task, up to `limit`. Leaves
     /// those children in `self.candidates`.
-    pub(super) fn count_other_free_children(&mut self, task: u32, limit: usize) -> usize {
+    pub(super) fn count_other_free_children(&mut self, task: TaskIndex, limit: usize) -> usize {
         let entry = self.tasks.get(task);
         let class = entry.class;
         let holder = entry.state.child();
@@ -115,14 +116,14 @@ impl Scheduler {
         let wanted = limit + self.foreman_count as usize;
         self.collect_candidates(class, SlotKind::Running, avoid, wanted);
         let mut free = std::mem::take(&mut self.candidates);
-        free.retain(|child| !self.is_full_site(class, child.number));
+        free.retain(|child| !self.is_full_site(class, child.index));
         free.truncate(limit);
         self.candidates = free;
         self.candidates.len()
     }
 
     /// Doubles the time that an attempt may run, by moving it to the next group in `watched`.
-    fn extend_limit(&mut self, class: u32, straggler: &Straggler) {
+    fn extend_limit(&mut self, class: ClassId, straggler: &Straggler) {
         let watched = &mut self.classes.get_mut(class).watched;
         let attempts = watched.get_mut(&straggler.doublings);
         let attempt = attempts.and_then(BTreeSet::pop_first);
@@ -132,7 +133,7 @@ impl Scheduler {
     }
 
     /// Marks a running attempt as a straggler that the caller must abort.
-    fn abort(&mut self, now: Time, task: u32) -> Option<Placement> {
+    fn abort(&mut self, now: Time, task: TaskIndex) -> Option<Placement> {
         let SchedulingState::Running { child, since } = self.tasks.get(task).state else {
             return None;
         };
@@ -181,14 +182,14 @@ impl Scheduler {
     }
 
     /// Marks a leased task as running, and starts watching it if its class has a straggler limit.
-    pub(super) fn watch(&mut self, task: u32, child: u32, now: Time) {
+    pub(super) fn watch(&mut self, task: TaskIndex, child: ChildIndex, now: Time) {
         // An attempt at a foreman gets a margin and one extra doubling, so that the foreman can act
         // first.
         let is_at_site = self.children.get(child).kind == ChildKind::Foreman;
         let since = if is_at_site { now + SITE_MARGIN } else { now };
         self.tasks.get_mut(task).state = SchedulingState::Running { child, since };
-        let number = self.tasks.get(task).class;
-        let class = self.classes.get_mut(number);
+        let class_id = self.tasks.get(task).class;
+        let class = self.classes.get_mut(class_id);
         if class.spec.policy.fast_abort_percent.is_none() {
             return;
         }
@@ -202,28 +203,28 @@ impl Scheduler {
             .entry(aborts.count + u32::from(is_at_site))
             .or_default()
             .insert(WatchedAttempt { since, key, task });
-        self.watched_classes.insert(number);
+        self.watched_classes.insert(class_id);
     }
 
     /// Stops watching an attempt, if it is watched.
-    pub(super) fn unwatch(&mut self, task: u32) {
+    pub(super) fn unwatch(&mut self, task: TaskIndex) {
         let SchedulingState::Running { since, .. } = self.tasks.get(task).state else {
             return;
         };
-        let number = self.tasks.get(task).class;
+        let class_id = self.tasks.get(task).class;
         let key = self.tasks.get(task).key;
-        let class = self.classes.get_mut(number);
+        let class = self.classes.get_mut(class_id);
         class.watched.retain(|_, attempts| {
             attempts.remove(&WatchedAttempt { since, key, task });
             !attempts.is_empty()
         });
         if class.watched.is_empty() {
-            self.watched_classes.remove(&number);
+            self.watched_classes.remove(&class_id);
         }
     }
 
     /// Returns the running attempt in a class that will exceed its limit first.
-    fn next_straggler(&self, class: u32) -> Option<Straggler> {
+    fn next_straggler(&self, class: ClassId) -> Option<Straggler> {
         let class = self.classes.get(class);
         let category = self.categories.get(class.category);
         let mean = category.run_times.mean(SAMPLES_MIN)?;
@@ -238,7 +239,7 @@ impl Scheduler {
         oldest_attempts.min_by_key(|first| first.due)
     }
 
-    fn count_abort(&mut self, key: TaskKey, child: u32) {
+    fn count_abort(&mut self, key: TaskKey, child: ChildIndex) {
         let join_order = self.children.get(child).join_order;
         let aborts = self.straggler_aborts.entry(key).or_default();
         aborts.count += 1;
@@ -253,7 +254,7 @@ impl Scheduler {
 /// A running attempt, and when it will exceed its limit.
 struct Straggler {
     due: Time,
-    task: u32,
+    task: TaskIndex,
     /// How many times the attempt's limit was doubled.
     doublings: u32,
 }

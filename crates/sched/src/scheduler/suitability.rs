@@ -8,9 +8,10 @@ use muster_proto::task::Algorithm;
 
 use super::child_table::ChildRef;
 use super::file_groups::GroupKey;
+use super::indices::{ChildIndex, TaskIndex};
 use super::placement::SlotKind;
 use super::task_table::SchedulingState;
-use super::{ChildKind, Scheduler, TaskInputs};
+use super::{ChildKind, ClassId, Scheduler, TaskInputs};
 
 impl Scheduler {
     /// Adds newly queued `CachedFiles` tasks to their file groups. A file group contains the tasks
@@ -36,11 +37,11 @@ impl Scheduler {
     /// Returns a waiting task that suits `child` better than the head of the class's queue.
     pub(super) fn better_suited(
         &mut self,
-        head_class: u32,
-        head: u32,
-        child: u32,
+        head_class: ClassId,
+        head: TaskIndex,
+        child: ChildIndex,
         kind: SlotKind,
-    ) -> Option<u32> {
+    ) -> Option<TaskIndex> {
         let skips_max = HEAD_SKIPS_MAX.max(2 * self.children.placeable());
         let has_affinity = self.affinities.contains_key(&self.tasks.get(head).key);
         if has_affinity || u64::from(self.classes.get(head_class).head_skip_count) >= skips_max {
@@ -71,7 +72,7 @@ impl Scheduler {
     /// 1. If the child is a worker that has the largest input of `head`, returns `None`.
     /// 2. Returns a task whose largest input the child has.
     /// 3. Returns a task from the file group with the most waiting tasks per leased task.
-    fn task_with_files(&mut self, head: u32, child: u32) -> Option<u32> {
+    fn task_with_files(&mut self, head: TaskIndex, child: ChildIndex) -> Option<TaskIndex> {
         let head_group = self.file_groups.key_of(head)?;
         let groups = &self.file_groups;
         let group_of = |file: u64| groups.get(&GroupKey { file, ..head_group });
@@ -104,9 +105,9 @@ impl Scheduler {
     /// and algorithm are compared.
     fn first_of_better_class(
         &self,
-        head_class: u32,
-        score: impl Fn(&Self, u32) -> u64,
-    ) -> Option<u32> {
+        head_class: ClassId,
+        score: impl Fn(&Self, ClassId) -> u64,
+    ) -> Option<TaskIndex> {
         let rank = self.rank(head_class)?;
         let algorithm = self.classes.get(head_class).spec.policy.algorithm;
         let rivals = self.order.followers(rank).take(CLASSES_COMPARED_MAX);
@@ -120,7 +121,7 @@ impl Scheduler {
 
     /// Returns a class's run time on `child` relative to its overall run time, in thousandths.
     /// Returns 1000 if either is unknown.
-    fn relative_run_time(&self, class: u32, child: u32) -> u64 {
+    fn relative_run_time(&self, class: ClassId, child: ChildIndex) -> u64 {
         match self.run_time_at(class, child).zip(self.typical_run_time(class)) {
             Some((on_child, everywhere)) => on_child.0.saturating_mul(1_000) / everywhere.0,
             None => 1_000,
@@ -128,13 +129,18 @@ impl Scheduler {
     }
 
     /// Whether a child may take a waiting task out of order.
-    pub(super) fn may_take_out_of_order(&mut self, task: u32, child: u32, kind: SlotKind) -> bool {
+    pub(super) fn may_take_out_of_order(
+        &mut self,
+        task: TaskIndex,
+        child: ChildIndex,
+        kind: SlotKind,
+    ) -> bool {
         let class = self.tasks.get(task).class;
         let SchedulingState::Ready { avoid, .. } = self.tasks.get(task).state else {
             return false;
         };
         let entry = self.children.get(child);
-        let child_ref = ChildRef { joined: entry.join_order, number: child };
+        let child_ref = ChildRef { joined: entry.join_order, index: child };
         // A task avoids a child only until the child withdraws and renews its offer of resources,
         // which changes `offer_period_id`.
         avoid != Some(entry.offer_period_id)

@@ -10,14 +10,15 @@ use std::ops::Deref;
 
 use muster_proto::rng::mix;
 
+use super::indices::TaskIndex;
 use super::task_table::{NO_TASK, TaskList, TaskTable};
 
 /// Ready tasks in scheduling order.
 #[derive(Debug)]
 pub(super) struct TaskQueue {
     list: TaskList,
-    /// The sampled tasks, about one in [`SAMPLED_ONE_IN`], as (position, index in the task table).
-    sample: BTreeSet<(u64, u32)>,
+    /// The sampled tasks, about one in [`SAMPLED_ONE_IN`], by position.
+    sample: BTreeSet<(u64, TaskIndex)>,
 }
 
 impl TaskQueue {
@@ -25,13 +26,13 @@ impl TaskQueue {
 
     /// Inserts a ready task, which must not be in any list. Costs O(1) at the end, and O(log n)
     /// elsewhere.
-    pub fn insert(&mut self, tasks: &mut TaskTable, task: u32) {
+    pub fn insert(&mut self, tasks: &mut TaskTable, task: TaskIndex) {
         let position = tasks.position(task);
-        let is_later = |other: u32| other != NO_TASK && tasks.position(other) > position;
+        let is_later = |other: TaskIndex| other != NO_TASK && tasks.position(other) > position;
         let mut previous = self.list.last;
         if is_later(previous) {
             // Jump to the first sampled task at or after `position`, and walk back from there.
-            let mut later = self.sample.range((position, 0)..);
+            let mut later = self.sample.range((position, TaskIndex(0))..);
             previous = later.next().map_or(previous, |(_, sampled)| *sampled);
             while is_later(previous) {
                 previous = tasks.previous(previous);
@@ -44,7 +45,7 @@ impl TaskQueue {
     }
 
     /// Removes a task, which must be in this queue.
-    pub fn remove(&mut self, tasks: &mut TaskTable, task: u32) {
+    pub fn remove(&mut self, tasks: &mut TaskTable, task: TaskIndex) {
         if is_sampled(task) {
             self.sample.remove(&(tasks.position(task), task));
         }
@@ -53,7 +54,7 @@ impl TaskQueue {
 
     /// Counts the tasks before `position`, but stops at `limit`.
     pub fn count_before(&self, tasks: &TaskTable, position: u64, limit: u32) -> u32 {
-        let is_earlier = |task: &u32| tasks.position(*task) < position;
+        let is_earlier = |task: &TaskIndex| tasks.position(*task) < position;
         if self.length == 0 || is_earlier(&self.last) {
             return self.length.min(limit);
         }
@@ -69,8 +70,8 @@ impl Deref for TaskQueue {
     }
 }
 
-fn is_sampled(task: u32) -> bool {
-    mix(task.into()).is_multiple_of(SAMPLED_ONE_IN)
+fn is_sampled(task: TaskIndex) -> bool {
+    mix(task.0.into()).is_multiple_of(SAMPLED_ONE_IN)
 }
 
 const SAMPLED_ONE_IN: u64 = 32;

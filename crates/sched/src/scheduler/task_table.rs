@@ -1,10 +1,9 @@
 //! Storage for the scheduler's tasks. Each task is on exactly one list: the queue of its class, or
 //! the leases of its child.
 //!
-//! A million tasks are common, so they are stored densely in one vector, at 48 bytes each. A task's
-//! *number* in this file is its index in that vector, not its task id. The lists are intrusive, so
-//! that any task can be unlinked in O(1). A hash table, which is at most three quarters full, maps
-//! each task's key to its number.
+//! A million tasks are common, so they are stored densely in one vector, at 48 bytes each. The
+//! lists are intrusive, so that any task can be unlinked in O(1). A hash table, which is at most
+//! three quarters full, maps each task's key to its index.
 
 use std::hash::{Hash, Hasher};
 use std::num::NonZeroU32;
@@ -12,21 +11,23 @@ use std::num::NonZeroU32;
 use muster_proto::{TaskKey, Time};
 use rustc_hash::FxHasher;
 
+use super::ClassId;
+use super::indices::{ChildIndex, IndexVec, TaskIndex};
+
 /// Marks the end of a list, or an empty slot in the hash table.
-pub(super) const NO_TASK: u32 = u32::MAX;
+pub(super) const NO_TASK: TaskIndex = TaskIndex(u32::MAX);
 
 /// A task that waits or is leased.
 #[derive(Debug)]
 pub(super) struct Task {
     pub key: TaskKey,
     pub state: SchedulingState,
-    /// The index in the class table.
-    pub class: u32,
-    previous: u32,
-    next: u32,
+    pub class: ClassId,
+    previous: TaskIndex,
+    next: TaskIndex,
 }
 
-/// The state of a task. `child` is a number in [`ChildTable`](super::child_table::ChildTable).
+/// The state of a task.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum SchedulingState {
     /// The entry holds no task, and is on the free list.
@@ -39,16 +40,16 @@ pub(super) enum SchedulingState {
         avoid: Option<NonZeroU32>,
     },
     /// Leased to a child that has not reported its start.
-    Leased { child: u32, since: Time },
+    Leased { child: ChildIndex, since: Time },
     /// Running at a child.
-    Running { child: u32, since: Time },
+    Running { child: ChildIndex, since: Time },
     /// Running at a child, and being aborted for taking too long.
-    Straggling { child: u32 },
+    Straggling { child: ChildIndex },
 }
 
 impl SchedulingState {
     /// The child that holds the task.
-    pub fn child(self) -> Option<u32> {
+    pub fn child(self) -> Option<ChildIndex> {
         match self {
             SchedulingState::Free | SchedulingState::Ready { .. } => None,
             SchedulingState::Leased { child, .. }
@@ -72,8 +73,8 @@ pub(super) fn default_position(key: TaskKey) -> u64 {
 /// An intrusive doubly linked list of tasks.
 #[derive(Debug)]
 pub(super) struct TaskList {
-    pub first: u32,
-    pub last: u32,
+    pub first: TaskIndex,
+    pub last: TaskIndex,
     pub length: u32,
 }
 
@@ -81,73 +82,77 @@ impl TaskList {
     pub const EMPTY: TaskList = TaskList { first: NO_TASK, last: NO_TASK, length: 0 };
 }
 
-/// Every task, by number and by key.
+/// Every task, by index and by key.
 #[derive(Debug)]
 pub(super) struct TaskTable {
-    tasks: Vec<Task>,
+    tasks: IndexVec<TaskIndex, Task>,
     /// The head of the free list, which is linked through `next`.
-    first_free: u32,
+    first_free: TaskIndex,
     len: usize,
-    /// An open-addressing hash table of task numbers; its length is a power of two.
-    buckets: Vec<u32>,
+    /// An open-addressing hash table of task indices; its length is a power of two.
+    buckets: Vec<TaskIndex>,
 }
 
 impl TaskTable {
     pub fn new() -> Self {
-        Self { tasks: Vec::new(), first_free: NO_TASK, len: 0, buckets: vec![NO_TASK; BUCKETS_MIN] }
+        Self {
+            tasks: IndexVec::default(),
+            first_free: NO_TASK,
+            len: 0,
+            buckets: vec![NO_TASK; BUCKETS_MIN],
+        }
     }
 
-    pub fn get(&self, task: u32) -> &Task {
-        &self.tasks[task as usize]
+    pub fn get(&self, task: TaskIndex) -> &Task {
+        &self.tasks[task]
     }
 
-    pub fn get_mut(&mut self, task: u32) -> &mut Task {
-        &mut self.tasks[task as usize]
+    pub fn get_mut(&mut self, task: TaskIndex) -> &mut Task {
+        &mut self.tasks[task]
     }
 
-    /// Looks up a task's number by its key.
-    pub fn find(&self, key: TaskKey) -> Option<u32> {
+    /// Looks up a task's index by its key.
+    pub fn find(&self, key: TaskKey) -> Option<TaskIndex> {
         let mut bucket = self.first_probe(key);
         loop {
             match self.buckets[bucket] {
                 NO_TASK => return None,
-                task if self.tasks[task as usize].key == key => return Some(task),
+                task if self.tasks[task].key == key => return Some(task),
                 _another => bucket = (bucket + 1) & (self.buckets.len() - 1),
             }
         }
     }
 
-    /// Adds a task without linking it into a list, and returns its number. The key must be new.
-    pub fn insert(&mut self, key: TaskKey, class: u32, state: SchedulingState) -> u32 {
+    /// Adds a task without linking it into a list, and returns its index. The key must be new.
+    pub fn insert(&mut self, key: TaskKey, class: ClassId, state: SchedulingState) -> TaskIndex {
         if (self.len + 1) * 4 > self.buckets.len() * 3 {
             self.rehash(self.buckets.len() * 2);
         }
         let task = Task { key, state, class, previous: NO_TASK, next: NO_TASK };
-        let number = if self.first_free == NO_TASK {
-            self.tasks.push(task);
-            (self.tasks.len() - 1) as u32
+        let index = if self.first_free == NO_TASK {
+            self.tasks.push(task)
         } else {
-            let number = self.first_free;
-            self.first_free = self.tasks[number as usize].next;
-            self.tasks[number as usize] = task;
-            number
+            let index = self.first_free;
+            self.first_free = self.tasks[index].next;
+            self.tasks[index] = task;
+            index
         };
         self.len += 1;
-        self.add_to_buckets(number);
-        number
+        self.add_to_buckets(index);
+        index
     }
 
     /// Changes the key of a task. The new key must not be in the table.
-    pub fn rename(&mut self, task: u32, key: TaskKey) {
+    pub fn rename(&mut self, task: TaskIndex, key: TaskKey) {
         self.remove_from_buckets(task);
         self.get_mut(task).key = key;
         self.add_to_buckets(task);
     }
 
     /// Removes a task, which must have been unlinked.
-    pub fn remove(&mut self, task: u32) {
+    pub fn remove(&mut self, task: TaskIndex) {
         self.remove_from_buckets(task);
-        let entry = &mut self.tasks[task as usize];
+        let entry = &mut self.tasks[task];
         entry.state = SchedulingState::Free;
         entry.next = self.first_free;
         self.first_free = task;
@@ -158,12 +163,12 @@ impl TaskTable {
     }
 
     /// Appends a task that is on no list.
-    pub fn push_back(&mut self, list: &mut TaskList, task: u32) {
+    pub fn push_back(&mut self, list: &mut TaskList, task: TaskIndex) {
         self.insert_after(list, list.last, task);
     }
 
     /// Inserts a task after `previous`, or at the front if `previous` is [`NO_TASK`].
-    pub fn insert_after(&mut self, list: &mut TaskList, previous: u32, task: u32) {
+    pub fn insert_after(&mut self, list: &mut TaskList, previous: TaskIndex, task: TaskIndex) {
         let next = match previous {
             NO_TASK => std::mem::replace(&mut list.first, task),
             previous => std::mem::replace(&mut self.get_mut(previous).next, task),
@@ -178,7 +183,7 @@ impl TaskTable {
     }
 
     /// Returns a task's queue position, or its default position if it is not queued.
-    pub fn position(&self, task: u32) -> u64 {
+    pub fn position(&self, task: TaskIndex) -> u64 {
         let task = self.get(task);
         if let SchedulingState::Ready { position, .. } = task.state {
             position
@@ -188,12 +193,12 @@ impl TaskTable {
     }
 
     /// The task before another on its list, or [`NO_TASK`].
-    pub fn previous(&self, task: u32) -> u32 {
+    pub fn previous(&self, task: TaskIndex) -> TaskIndex {
         self.get(task).previous
     }
 
     /// Takes `task` out of the list it is on.
-    pub fn unlink(&mut self, list: &mut TaskList, task: u32) {
+    pub fn unlink(&mut self, list: &mut TaskList, task: TaskIndex) {
         let Task { previous, next, .. } = *self.get(task);
         match previous {
             NO_TASK => list.first = next,
@@ -207,13 +212,13 @@ impl TaskTable {
     }
 
     /// The task after another on its list, or [`NO_TASK`].
-    pub fn next(&self, task: u32) -> u32 {
+    pub fn next(&self, task: TaskIndex) -> TaskIndex {
         self.get(task).next
     }
 
     /// The tasks of a list, in order.
-    pub fn iter(&self, list: &TaskList) -> impl Iterator<Item = u32> {
-        let to_option = |task: u32| (task != NO_TASK).then_some(task);
+    pub fn iter(&self, list: &TaskList) -> impl Iterator<Item = TaskIndex> {
+        let to_option = |task: TaskIndex| (task != NO_TASK).then_some(task);
         std::iter::successors(to_option(list.first), move |task| to_option(self.get(*task).next))
     }
 
@@ -224,15 +229,10 @@ impl TaskTable {
     /// Checks that the hash table finds every task and nothing else.
     pub fn check(&self) {
         let mut len = 0;
-        for (number, task) in self.tasks.iter().enumerate() {
+        for (index, task) in self.tasks.iter() {
             if !matches!(task.state, SchedulingState::Free) {
                 len += 1;
-                assert_eq!(
-                    self.find(task.key),
-                    Some(number as u32),
-                    "{} is found by its key",
-                    task.key
-                );
+                assert_eq!(self.find(task.key), Some(index), "{} is found by its key", task.key);
             }
         }
         assert_eq!(len, self.len, "tasks are counted");
@@ -247,7 +247,7 @@ impl TaskTable {
         hasher.finish() as usize & (self.buckets.len() - 1)
     }
 
-    fn add_to_buckets(&mut self, task: u32) {
+    fn add_to_buckets(&mut self, task: TaskIndex) {
         let mut bucket = self.first_probe(self.get(task).key);
         while self.buckets[bucket] != NO_TASK {
             bucket = (bucket + 1) & (self.buckets.len() - 1);
@@ -256,7 +256,7 @@ impl TaskTable {
     }
 
     /// Takes `task` out of the hash table and closes the gap, so that no tombstones are needed.
-    fn remove_from_buckets(&mut self, task: u32) {
+    fn remove_from_buckets(&mut self, task: TaskIndex) {
         let mask = self.buckets.len() - 1;
         let mut gap = self.first_probe(self.get(task).key);
         while self.buckets[gap] != task {

@@ -9,6 +9,7 @@ use muster_proto::limits::DISKS_TRIED_MAX;
 
 use super::Scheduler;
 use super::eligibility::Ineligible;
+use super::indices::{ChildIndex, TaskIndex};
 
 impl Scheduler {
     /// Records that a task's files did not fit at its current child. The task avoids that child
@@ -35,13 +36,13 @@ impl Scheduler {
                 self.eligibility(class, None, child),
                 Ok(()) | Err(Ineligible::Quarantined)
             );
-            could_run && !self.is_too_large(task, child.number)
+            could_run && !self.is_too_large(task, child.index)
         })
     }
 
     /// Whether a task is considered too large for a child, because it did not fit that child's disk
     /// or has already tried `DISKS_TRIED_MAX` disks.
-    pub(super) fn is_too_large(&self, task: u32, child: u32) -> bool {
+    pub(super) fn is_too_large(&self, task: TaskIndex, child: ChildIndex) -> bool {
         let tried = self.too_small_disks.get(&self.tasks.get(task).key);
         tried.is_some_and(|children| {
             children.len() >= DISKS_TRIED_MAX || children.contains(&self.children.get(child).id)

@@ -10,6 +10,8 @@ use std::collections::VecDeque;
 
 use muster_proto::{TaskKey, Time};
 
+use crate::scheduler::indices::SiteIndex;
+
 /// A sample of a category's finished runs at all sites, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct RecentRuns {
@@ -21,7 +23,7 @@ pub(super) struct RecentRuns {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FinishedRun {
     pub task: TaskKey,
-    pub site: u32,
+    pub site: SiteIndex,
     pub ended_at: Time,
     /// The logarithm of the run time, without the site's slowdown.
     pub log_run_time: i64,
@@ -53,7 +55,7 @@ impl RecentRuns {
 
     /// Returns the neighbours of `task` that ran at other sites than `site`, and ended at or after
     /// `since`.
-    pub fn neighbours(&self, task: TaskKey, site: u32, since: Time) -> Neighbours {
+    pub fn neighbours(&self, task: TaskKey, site: SiteIndex, since: Time) -> Neighbours {
         let recent = self.runs.iter().rev();
         let (mut earlier, mut later): (Vec<&FinishedRun>, Vec<&FinishedRun>) = recent
             .take_while(|run| run.ended_at >= since)
@@ -97,7 +99,7 @@ mod tests {
         for task in tasks {
             let run = FinishedRun {
                 task: key(task),
-                site: 0,
+                site: SiteIndex(0),
                 ended_at: Time(task),
                 log_run_time: 10 * task as i64,
             };
@@ -110,7 +112,7 @@ mod tests {
     fn neighbours_are_the_nearest_recent_runs_of_other_sites() {
         let runs = sample((1..=20).chain(41..=60), 1);
         let sides = |site, since| {
-            let neighbours = runs.neighbours(key(30), site, Time(since));
+            let neighbours = runs.neighbours(key(30), SiteIndex(site), Time(since));
             (neighbours.earlier, neighbours.later)
         };
         // The means of tasks 13 to 20, and of tasks 41 to 48.

@@ -28,8 +28,8 @@ fn short_runs_without_a_reference_count_against_a_slowdown() {
     assert!(!sites.is_judged_slow());
 }
 
-const JUDGED: u32 = 0;
-const OTHER: u32 = 1;
+const JUDGED: SiteIndex = SiteIndex(0);
+const OTHER: SiteIndex = SiteIndex(1);
 
 struct TwoSites {
     estimates: Estimates,
@@ -44,7 +44,7 @@ impl TwoSites {
     }
 
     /// Adds runs that all began at time 0. Each has a task number and a run time in seconds.
-    fn finish<const N: usize>(&mut self, site: u32, runs: [(u64, u64); N]) {
+    fn finish<const N: usize>(&mut self, site: SiteIndex, runs: [(u64, u64); N]) {
         for (task, seconds) in runs {
             let key = TaskKey { master: MasterId(1), task: TaskId(task) };
             let run_time = Span::secs(seconds);
