@@ -1,4 +1,4 @@
-"""Generates the charts and tables of docs/guides/scaling.md. Usage: scaling.py MUSTER [DIRECTORY]
+"""Generates the charts and tables of docs/guides/planning.md. Usage: scaling.py MUSTER [DIRECTORY]
 
 Needs matplotlib. Results are cached in DIRECTORY, so that an interrupted study can resume.
 """
@@ -142,7 +142,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as temporary:
         study = Study(sys.argv[1], Path(sys.argv[2] if len(sys.argv) > 2 else temporary))
         study.directory.mkdir(exist_ok=True)
-        page, texts = ROOT / "docs/guides/scaling.md", map(markdown, tables(study))
+        page, texts = ROOT / "docs/guides/planning.md", map(markdown, tables(study))
         page.write_text(re.sub(r"(?m)(^\|.*\n)+", lambda _: next(texts), page.read_text()))
         draw(study, "throughput_per_s", "tasks a second", "scaling")
         draw(study, "master_load", "master's share of a core", "scaling-load")

@@ -65,5 +65,5 @@ def test_a_relocatable_job_runs_from_a_copy_of_its_directory(site):
 
 
 def add_pool_of_the_book(site, name, options=""):
-    line = re.search(f"muster pool add command --name {name}[^`]*", (ROOT / "docs/operation/pools.md").read_text())[0]
+    line = re.search(f"muster pool add command --name {name}[^`]*", (ROOT / "docs/reference/pools.md").read_text())[0]
     site.run("sh", "-c", line.replace("--name", f"--address {site.foreman_address} {options} --name", 1))

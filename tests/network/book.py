@@ -1,4 +1,4 @@
-"""Builds a federation with the commands of docs/operation/federation.md, and then disturbs it in a seeded order.
+"""Builds a federation with the commands of docs/clusters, and then disturbs it in a seeded order.
 
 Usage: unshare --mount book.py MUSTER SEED [EARLIER_MUSTER]
 
@@ -31,7 +31,8 @@ from federation import say
 from hosts import World
 from ssh_hosts import add_accounts, allow_login, kill_processes, start_slurm, start_sshd
 
-PAGE = Path(__file__).parents[2] / "docs/operation/federation.md"
+PAGES = [Path(__file__).parents[2] / f"docs/clusters/{name}.md" for name in ("sites", "people", "outages")]
+ADD_WITH_STANDBY = "site add b --ssh me@login.b.example.org --replica"
 NETWORKS = {"lab": 1, "b": 2, "c": 3, "d": 4, "c2": 5, "e": 6, "carol": 7}
 ONLY_SSH = """table inet closed {
     chain input { type filter hook input priority 0; iifname wan tcp dport 22 accept; iifname wan drop; }
@@ -43,8 +44,9 @@ ONLY_OUTGOING_SSH = (
 
 
 def book(start: str) -> str:
-    """Returns the page's first command that begins like this. The ssh configuration has the user names."""
-    return next(line for line in PAGE.read_text().splitlines() if line.startswith(f"muster {start}")).replace("me@", "")
+    """Returns the pages' first command that begins like this. The ssh configuration has the user names."""
+    lines = (line for page in PAGES for line in page.read_text().splitlines())
+    return next(line for line in lines if line.startswith(f"muster {start}")).replace("me@", "")
 
 
 def until(what: str, is_so: Callable[[], bool], seconds: float = 120) -> None:
@@ -126,8 +128,8 @@ class Story:
     def build(self) -> None:
         """Gives the commands of the book, and some that have to be refused."""
         self.type(book("up lab"))
-        self.refused(book("site add b").partition(" -- ")[0], "account")
-        self.type(book("site add b"))
+        self.refused(book(ADD_WITH_STANDBY).partition(" -- ")[0], "account")
+        self.type(book(ADD_WITH_STANDBY))
         self.type(book("site add c"))
         if "muster-tunnel-d" not in self.type("muster service list"):
             self.refused(book("site add d").replace(" --tunnel", ""), "--tunnel")
@@ -149,7 +151,7 @@ class Story:
         program = self.world.programs / "muster"
         current = program.rename(program.with_name("current"))
         shutil.copy(earlier, program)
-        lines = [book("up lab"), book("site add b").partition(" -- ")[0] + " --pool none", book("site add c"), book("site add d")]
+        lines = [book("up lab"), book(ADD_WITH_STANDBY).partition(" -- ")[0] + " --pool none", book("site add c"), book("site add d")]
         for line in lines:
             self.type(line)
         with self.tasks_running():

@@ -24,7 +24,7 @@ from federation import say
 from hosts import Host, World, run
 from ssh_hosts import add_accounts, allow_login, kill_processes, start_sshd
 
-GUIDE = Path(__file__).parents[2] / "docs/guides/laptop.md"
+GUIDE = Path(__file__).parents[2] / "docs/clusters/outages.md"
 # Each account check of sshd runs the script `check` in the user's home directory, if there is one.
 PAM = "account required pam_nologin.so file={directory}/nologin\naccount required pam_exec.so quiet {directory}/account\n"
 ACCOUNT = '#!/bin/sh\nexport PATH=/usr/bin:/bin\ncheck=$(getent passwd "$PAM_USER" | cut -d: -f6)/check\n[ ! -e "$check" ] || . "$check"\n'
@@ -259,7 +259,8 @@ class Stories:
         for site in (north, south):
             allow_login(server, site, f"login.{site.name}.example.org", self.addresses[site.name])
         self.world.nft("laptop", ONLY_OUTGOING_SSH)
-        on_server, on_laptop, *_ = re.findall(r"```bash\n(.*?)```", GUIDE.read_text().replace("me@", ""), re.DOTALL)
+        section = GUIDE.read_text().partition("## Work from a laptop")[2]
+        on_server, on_laptop, *_ = re.findall(r"```bash\n(.*?)```", section.replace("me@", ""), re.DOTALL)
         # These clusters have no batch system, so each runs a worker on its login node.
         token = server.must("set -e\n" + on_server.replace("--tunnel", "--tunnel --pool local"), seconds=200).split()[-1]
         self.laptop.must("echo 'cp $1 ${1%conf}out' > simulate; chmod +x simulate; echo a > a.conf; echo b > b.conf")

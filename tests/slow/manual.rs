@@ -135,7 +135,7 @@ fn the_first_run_prints_what_its_page_shows() {
 /// Other tests run the tour's demo, its Folding@Work scenario and its Python script.
 #[test]
 fn the_tour_shows_what_it_says() {
-    let page = include_str!("../../docs/start/tour.md");
+    let page = include_str!("../../docs/guides/tour.md");
     let results = "\n```sh\ncat closest.txt scores overlaps.ovl\n```\n";
     let Some(stdout) = run_page_or_skip(&[page, results].concat(), ".") else {
         return;
@@ -154,36 +154,48 @@ fn the_tour_shows_what_it_says() {
     }
 }
 
-#[test]
-fn the_page_about_several_computers_runs_as_typed() {
-    run_page_or_skip(include_str!("../../docs/start/several-computers.md"), "examples/first-steps");
-}
-
 /// The second pass runs with the results of the first pass present.
 #[test]
 fn the_guides_about_local_runs_run_as_typed_twice() {
     let pages = concat!(
-        include_str!("../../docs/guides/run.md"),
-        include_str!("../../docs/guides/task-limits.md"),
-        include_str!("../../docs/guides/failures.md"),
+        include_str!("../../docs/tasks/arguments.md"),
+        include_str!("../../docs/tasks/files.md"),
+        include_str!("../../docs/tasks/resources.md"),
+        include_str!("../../docs/tasks/failures.md"),
     );
     run_page_or_skip(&pages.repeat(2), "examples/first-steps");
 }
 
-/// The other pages need the master that `submit.md` starts, so they run in the middle of that page.
 #[test]
-fn the_guides_about_a_running_master_run_as_typed() {
-    let submit = include_str!("../../docs/guides/submit.md");
+fn the_page_about_results_runs_as_typed() {
+    run_page_or_skip(include_str!("../../docs/tasks/results.md"), "examples/first-steps");
+}
+
+/// The page needs the project and the first three tasks of `results.md`.
+#[test]
+fn the_page_about_monitoring_runs_as_typed() {
+    let results = include_str!("../../docs/tasks/results.md");
+    let (begin, _) = results.split_once("## Cancel tasks").expect("results.md has this section");
+    let monitoring = include_str!("../../docs/tasks/monitoring.md");
+    let end = "\n```sh\nmuster down\n```\n";
+    run_page_or_skip(&[begin, monitoring, end].concat(), "examples/first-steps");
+}
+
+/// The other pages need the daemons that `services.md` starts, so they run in the middle of that
+/// page.
+#[test]
+fn the_pages_about_daemons_started_by_hand_run_as_typed() {
+    let services = include_str!("../../docs/reference/services.md");
     let (begin, end) =
-        submit.split_once("This ends the processes").expect("submit.md has a shutdown section");
-    let maintenance = include_str!("../../docs/operation/maintenance.md");
+        services.split_once("You can kill any of").expect("services.md stops its daemons");
+    let outages = include_str!("../../docs/clusters/outages.md");
     let jobs = include_str!("../../docs/operation/batch-jobs.md");
-    run_page_or_skip(&[begin, maintenance, jobs, end].concat(), "examples/first-steps");
+    run_page_or_skip(&[begin, outages, jobs, end].concat(), "examples/first-steps");
 }
 
 #[test]
 fn the_page_about_the_catalog_runs_as_typed() {
-    run_page_or_skip(include_str!("../../docs/operation/catalog.md"), "examples/first-steps");
+    run_page_or_skip(include_str!("../../docs/reference/sites.md"), "examples/first-steps");
 }
 
 #[test]
@@ -201,12 +213,9 @@ fn the_page_about_workflows_runs_as_typed() {
 }
 
 #[test]
-fn the_pages_about_steps_and_repeats_run_as_typed() {
-    let pages = concat!(
-        include_str!("../../docs/guides/steps.md"),
-        include_str!("../../docs/guides/run-again.md")
-    );
-    let Some(stdout) = run_page_or_skip(pages, "examples/first-steps") else {
+fn the_page_about_steps_runs_as_typed() {
+    let page = include_str!("../../docs/tasks/steps.md");
+    let Some(stdout) = run_page_or_skip(page, "examples/first-steps") else {
         return;
     };
     assert!(stdout.contains("-1.9688\n-1.2500\n-0.5625\n"), "{stdout}");

@@ -36,7 +36,7 @@ def lay_out(built: Path, prefix: Path, version: str, compiler: list[str]) -> Non
     build_dttools(lib / "libdttools.a", version, compiler)
     add_languages(prefix / "share" / "muster", version)
     shutil.copytree(ROOT / "examples" / "languages", prefix / "share" / "doc" / "muster" / "examples")
-    for page in ["guides/c.md", "guides/perl.md", "guides/lua.md", "start/from-work-queue.md"]:
+    for page in ["guides/c.md", "guides/perl.md", "guides/lua.md", "guides/from-work-queue.md"]:
         shutil.copy(ROOT / "docs" / page, prefix / "share" / "doc" / "muster")
 
 

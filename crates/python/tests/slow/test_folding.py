@@ -243,7 +243,7 @@ def test_the_tutorial_runs_as_typed(home: Path) -> None:
         pytest.skip("network namespaces are refused")
     shutil.copytree(EXAMPLE, ".", dirs_exist_ok=True)
     script = ["set -e -o pipefail -x", STAND_INS]
-    for block in re.findall(r"```sh\n(.*?)```", (ROOT / "docs/start/tutorial.md").read_text(), re.DOTALL):
+    for block in re.findall(r"```sh\n(.*?)```", (ROOT / "docs/guides/tutorial.md").read_text(), re.DOTALL):
         campus = "second" if block.startswith("# On the second campus") else "first"
         (home / campus).mkdir(exist_ok=True)
         block = re.sub(r"pool add (slurm|htcondor) --max-workers \d+", "pool add local --cores 1 --max-workers 1", block)

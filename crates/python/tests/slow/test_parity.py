@@ -23,11 +23,11 @@ from conftest import until
 
 #: The released differences, each with the front ends that have it.
 DIFFERENCES = {
-    # results.md, "Overwrite rules": a command keeps both files, and renames the new result.
+    # reference/results.md, "Overwrite rules": a command keeps both files, and renames the new result.
     "overwrites in a conflict": {"map", "queue"},
     # errors/MU0507.md: a command is refused if two of its tasks declare the same output file.
     "accepts equal output files": {"map", "queue"},
-    # reruns.md, "Maps in Python": there is no run to list, resume or retry, so the script selects the tasks itself.
+    # reference/results.md, "Maps in Python": there is no run to list, resume or retry, so the script selects the tasks itself.
     "has no record": {"queue"},
     # guides/python.md, "Several steps": the script lists the inputs and gives them their names in the sandbox.
     "uploads only declared inputs": {"queue"},

@@ -2,7 +2,7 @@
 
 The model does not predict which tasks Muster repeats. It compares the files with those of a clean run
 in a plain shell, and learns from a ledger which tasks have started. The rules are in
-``docs/reference/reruns.md``.
+``docs/reference/results.md``.
 """
 
 import os

@@ -1,5 +1,5 @@
 //! Size limits for Makeflow workflows and their expression language JX. They are high enough for a
-//! million rules. `docs/reference/makeflow.md` lists them.
+//! million rules. `docs/guides/makeflow.md` lists them.
 
 use super::error::Problem;
 
