@@ -47,7 +47,7 @@ impl Ensemble {
         self.dependencies.iter().find_map(|dependency| {
             let TaskDependency::Each(ranges) = dependency else { return None };
             let predecessor_count: u64 = ranges.iter().map(|(first, last)| last.0 - first.0 + 1).sum();
-let tasks: u64 = self.task_count();
+            let tasks: u64 = self.task_count();
             (predecessor_count > tasks).then(|| format!(
                 "--after-each names {predecessor_count} tasks, and this step has {tasks}; give both steps the same \
                  list, because a wildcard cannot match files that do not exist yet"

@@ -41,12 +41,12 @@ proptest! {
 
         prop_assert_eq!(bytes_of(&ran), old);
         let mut files = ran.outputs.iter();
-let mut dropped = ran.dropped_files.iter();
+        let mut dropped = ran.dropped_files.iter();
         let mut limits = ran.lower_limits.iter();
         for entry in &entries {
             // The entry of a limit stores its value in the field for the file's size.
             let name = entry.name.clone();
-let bytes = entry.file.bytes;
+            let bytes = entry.file.bytes;
             if entry.kind == EntryKind::LowerLimit {
                 prop_assert_eq!(limits.next().map(|limit| limit.value), Some(bytes));
             } else if let Some(reason) = drop_reason(entry.kind) {

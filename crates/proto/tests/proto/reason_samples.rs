@@ -25,7 +25,7 @@ pub fn foreman() -> Peer {
 #[rustfmt::skip]
 pub fn note_kinds() -> Vec<NoteKind> {
     let site = text("campus");
-let pools = vec![IdlePool { name: text("gpu"), reason: text("it is paused") }];
+    let pools = vec![IdlePool { name: text("gpu"), reason: text("it is paused") }];
     vec![
         NoteKind::Restarted(restart()),
         NoteKind::ChildSilent { child: foreman(), tasks: 1, wait: TIME },

@@ -22,10 +22,10 @@ proptest! {
     fn weight_bounds_the_encoded_size(seed: u64) {
         let mut draw = Draw::new(seed);
         let template = draw.template();
-let body = draw.body();
+        let body = draw.body();
         let ran = draw.run_result();
-let report = draw.report();
-let outcome = draw.outcome();
+        let report = draw.report();
+        let outcome = draw.outcome();
         prop_assert!(bytes_of(&template) <= template.weight(), "{template:?}");
         prop_assert!(bytes_of(&body) <= body.weight(), "{body:?}");
         prop_assert!(bytes_of(&ran) <= ran.weight(), "{ran:?}");

@@ -43,7 +43,7 @@ proptest! {
         // harm.
         aligner.align([&second, &first], Method::Parts);
         let scalar = ScoreMatrix::new(reads, method).best(reads, method);
-let simd = aligner.align(reads, method);
+        let simd = aligner.align(reads, method);
         prop_assert_eq!(format!("{scalar:?}"), format!("{simd:?}"));
     }
 }
