@@ -175,6 +175,27 @@ def check_limits():
         assert "for lack of disk space" in user.run("muster explain t4")
 
 
+def check_large_input():
+    with project(f"--pool kubernetes {IMAGES} --max-workers 1 --disk 50M") as user:
+        (user.home / "large").write_bytes(os.urandom(1 << 20) * 700)
+        assert "raise --disk" in user.run("muster run --on p --input large 'sleep 30'", 1)
+        assert [job["metadata"]["name"][-2:] for job in user.objects("jobs")] == ["-1"], "the first pod has survived"
+
+        user.run("muster up p")
+        assert user.run("muster run --on p --disk 800M --input large 'sleep 30; echo fits'") == "fits\n"
+
+
+def check_kubeconfig_is_kept():
+    with project() as user:
+        user.env["KUBECONFIG"] = ""
+        try:
+            user.run(f"muster up p --pool kubernetes {IMAGES} -- --kubeconfig kubeconfig")
+            user.run("muster up p --max-workers 1")
+            assert user.run("muster run --on p echo ::: kept") == "kept\n"
+        finally:
+            user.env["KUBECONFIG"] = str(user.config)
+
+
 def check_killed_for_memory():
     """Files in memory belong to no process, so the kernel kills the worker."""
     mount = {"name": "worker", "volumeMounts": [{"name": "ram", "mountPath": "/ram"}]}

@@ -101,7 +101,9 @@ pub enum Notice {
         "muster: warning: the pool is added untested, because its test pod has not run: {reason}"
     )]
     PoolUntested { reason: String },
-    #[error("muster: warning: the pool cannot list its jobs, and keeps trying: {error}")]
+    #[error(
+        "muster: warning: the pool cannot list its jobs, and keeps trying (`muster pool remove NAME --keep-jobs` gives up): {error}"
+    )]
     JobsNotListed { error: String },
     #[error(
         "muster: warning: the foreman's only known address is {parent}, which other hosts \

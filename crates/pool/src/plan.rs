@@ -305,7 +305,10 @@ impl Pool {
                 || job.is_useless(now, definition)
         });
         let is_being_removed = definition.desired == Desired::Removed;
-        let is_waiting = self.jobs.values().any(|job| job.connected_ms.is_none());
+        // Where listings are cheap, one more replaces the reason for which a job has waited.
+        let is_outdated =
+            |since| since >= self.asked_ms && default_interval <= FAST_LIST_INTERVAL_MS;
+        let is_waiting = self.jobs.values().any(|job| job.connected_ms.is_none_or(is_outdated));
         let interval =
             match (is_uncertain || is_being_removed || self.awaits_end_cause(now), is_waiting) {
                 (true, _) => default_interval.min(FAST_LIST_INTERVAL_MS),

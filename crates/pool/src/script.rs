@@ -139,7 +139,9 @@ fn worker_command(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
 /// Returns the options that control when the worker exits.
 fn exit_options(definition: &Definition, job: &Job) -> Vec<String> {
     let mut options = Vec::new();
-    if !job.stays_when_idle {
+    // A pod has no default time limit, so even a pod that stays must not outlive its foreman.
+    let is_pod = matches!(definition.system, BatchSystem::Kubernetes(_));
+    if !job.stays_when_idle || is_pod {
         options.push(format!("--idle-timeout={}s", definition.idle_ms.div_ceil(1_000)));
         if !definition.has_own_idle_timeout() {
             // A worker with undelivered results stays longer, so that the results survive a restart
@@ -148,7 +150,8 @@ fn exit_options(definition: &Definition, job: &Job) -> Vec<String> {
         }
         // The workers of a multi-node job do not exit when idle. The pool cancels the job once all
         // its workers are idle.
-        options.extend(definition.nodes.map(|_| "--stay-while-connected".to_owned()));
+        let stays = definition.nodes.is_some() || job.stays_when_idle;
+        options.extend(stays.then(|| "--stay-while-connected".to_owned()));
     }
     if matches!(definition.system, BatchSystem::Ec2(_)) {
         options

@@ -17,6 +17,7 @@ use super::daemon::{Daemon, with_listen_option};
 use super::pool_change::PoolChange;
 use super::{ClusterError, project_rule};
 use crate::notice::{Notice, notify};
+use crate::options::kubernetes::keep_kubeconfig;
 use crate::options::offered_data::OfferedDataArgs;
 use crate::options::overlay::OverlayName;
 use crate::options::site_options::SiteOptions;
@@ -150,6 +151,9 @@ impl SitePlan {
         let mut desired = options.definition(name, system, &dirs::keys()?)?;
         if !options.has_overlay() {
             desired.overlay = self.kind.default_overlay().worker_option();
+        }
+        if let Some(existing) = &existing {
+            keep_kubeconfig(&mut desired, existing);
         }
         options.check(&desired).map_err(PoolError::BadOption)?;
         let change = PoolChange::new(existing.filter(|pool| pool.name == name), desired);

@@ -8,7 +8,7 @@ use clap::Args;
 use muster_frontend::FileError;
 use muster_node::pools::run_command;
 use muster_pool::systems::{CommandInput, CommandLine, KubernetesSettings};
-use muster_pool::{BatchSystem, ProgramUrl};
+use muster_pool::{BatchSystem, Definition, ProgramUrl};
 use muster_proto::diagnostic::CommandError;
 use serde_json::Value;
 
@@ -103,6 +103,9 @@ impl KubernetesOptions {
 
     /// Returns the context and the namespace.
     fn place(&self, kubectl_options: &[String]) -> Result<(Option<String>, String), PoolError> {
+        if let (Some(context), Some(namespace)) = (&self.context, &self.namespace) {
+            return Ok((Some(context.clone()), namespace.clone()));
+        }
         let mut args = Vec::from_iter(self.context.iter().map(|name| format!("--context={name}")));
         args.extend_from_slice(kubectl_options);
         args.extend(["config", "view", "--minify", "--output=json"].map(str::to_owned));
@@ -125,6 +128,36 @@ impl KubernetesOptions {
         let namespace = self.namespace.clone().or(namespace).filter(|name| !name.is_empty());
         Ok((context, namespace.unwrap_or_else(|| "default".to_owned())))
     }
+}
+
+/// Lets a Kubernetes pool find its cluster as the `previous` pool did, unless the user has said
+/// otherwise. A repeated `muster up` may run in a shell without `KUBECONFIG`.
+pub(crate) fn keep_kubeconfig(pool: &mut Definition, previous: &Definition) {
+    if let [BatchSystem::Kubernetes(_), BatchSystem::Kubernetes(_)] =
+        [&pool.system, &previous.system]
+    {
+        if pool.options.is_empty() {
+            pool.options.clone_from(&previous.options);
+        }
+        if let Some(files) = previous.environment.get("KUBECONFIG") {
+            pool.environment.entry("KUBECONFIG".to_owned()).or_insert_with(|| files.clone());
+        }
+    }
+}
+
+/// Makes the path of `--kubeconfig` absolute, because the foreman has another working directory.
+pub(super) fn with_absolute_kubeconfig(options: &[String]) -> Vec<String> {
+    let absolute = |path: &str| {
+        std::path::absolute(path)
+            .map_or_else(|_| path.to_owned(), |path| path.display().to_string())
+    };
+    let previous = [""].into_iter().chain(options.iter().map(String::as_str));
+    let convert = |(option, previous): (&String, &str)| match option.strip_prefix("--kubeconfig=") {
+        Some(path) => format!("--kubeconfig={}", absolute(path)),
+        None if previous == "--kubeconfig" => absolute(option),
+        None => option.clone(),
+    };
+    options.iter().zip(previous).map(convert).collect()
 }
 
 /// Returns the template's text, which always ends with a newline so that it is never taken for a

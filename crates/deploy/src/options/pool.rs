@@ -16,7 +16,7 @@ use muster_transport::clock::wall_ms;
 
 use crate::notice::{Notice, notify};
 use crate::options::counted::counted_resources;
-use crate::options::kubernetes::KubernetesOptions;
+use crate::options::kubernetes::{KubernetesOptions, with_absolute_kubeconfig};
 use crate::options::overlay::OverlayName;
 use crate::options::people::PersonArgs;
 use crate::options::program::ProgramOptions;
@@ -133,7 +133,12 @@ impl PoolOptions {
         // The pool's id is the low 24 bits of the current time, in hexadecimal.
         let defaults = Definition::new(name, &format!("{:06x}", wall_ms() & 0xff_ffff), system);
         let to_ms = |span: Span| span.0 / 1_000;
-        let defaults = Definition { options: self.options.clone(), ..defaults };
+        let options = if let BatchSystem::Kubernetes(_) = defaults.system {
+            with_absolute_kubeconfig(&self.options)
+        } else {
+            self.options.clone()
+        };
+        let defaults = Definition { options, ..defaults };
         let nodes = self.nodes.or_else(|| defaults.nodes_in_options());
         let mut definition = Definition {
             nodes,

@@ -59,7 +59,6 @@ impl LocalJobs {
             let (sender, receiver) = mpsc::channel::<RunningJob>();
             let mut streams = [stdout.try_clone()?, stderr.try_clone()?];
             let events = events.clone();
-            let clock = clock;
             let wait_for_jobs = move || {
                 for job in receiver {
                     let end = wait(job, &clock, &mut streams);

@@ -142,6 +142,31 @@ fn a_quota_that_stays_full_never_pauses_the_pool_for_good() {
     assert_eq!(pool.final_refusal(), None);
 }
 
+#[test]
+fn a_template_that_would_have_no_effect_or_set_the_size_is_refused() {
+    let check = |change: fn(&mut Value)| {
+        let mut pod = KubernetesSettings::default_pod();
+        change(&mut pod);
+        KubernetesSettings::check_pod(&pod)
+    };
+
+    assert_eq!(check(|pod| pod["spec"]["tolerations"] = json!([])), Ok(()));
+    assert!(check(|pod| pod["tolerations"] = json!([])).unwrap_err().contains("`spec:`"));
+    let sized =
+        check(|pod| pod["spec"]["containers"][0]["resources"] = json!({ "limits": { "cpu": 2 } }));
+    assert!(sized.unwrap_err().contains("--cores"));
+}
+
+#[test]
+fn a_pod_for_the_minimum_exits_once_its_foreman_is_gone() {
+    let mut job = new_job();
+    job.stays_when_idle = true;
+
+    let script = muster_pool::job_script(&pool(), &job, &JobFiles::default());
+
+    assert!(script.contains("--idle-timeout=60s") && script.contains("--stay-while-connected"));
+}
+
 const KEY: &str = "the private key";
 
 fn pool() -> Definition {
@@ -176,7 +201,7 @@ fn with_submission<T>(pool: &Definition, job: &Job, call: impl Fn(&JobSubmission
 
 fn input(command: &CommandLine) -> Value {
     let CommandInput::Text(text) = &command.input else { panic!("{command:?} has no input") };
-    serde_json::from_str(text).unwrap()
+    serde_json::from_str(text).expect("JSON")
 }
 
 fn sample(name: &str) -> String {
@@ -186,5 +211,5 @@ fn sample(name: &str) -> String {
 
 fn first_job(name: &str) -> ListedJob {
     let pool = pool();
-    pool.system.listed(&pool, &BTreeMap::new(), &sample(name)).unwrap().remove(0)
+    pool.system.listed(&pool, &BTreeMap::new(), &sample(name)).expect("a listing").remove(0)
 }

@@ -56,6 +56,11 @@ pub(super) fn check_pod(pod: &Value) -> Result<(), String> {
     let (true, [worker]) = (pod["kind"] == "Pod", containers) else {
         return Err(format!("it must describe a Pod whose only container is `{WORKER_CONTAINER}`"));
     };
+    let mut keys = pod.as_object().into_iter().flat_map(serde_json::Map::keys);
+    let known = ["apiVersion", "kind", "metadata", "spec", "status"];
+    if let Some(key) = keys.find(|key| !known.contains(&key.as_str())) {
+        return Err(format!("a pod has no field `{key}`; its settings belong below `spec:`"));
+    }
     let is_set = |name: &&str| {
         ["requests", "limits"].iter().any(|part| !worker["resources"][part][name].is_null())
     };

@@ -45,6 +45,9 @@ pub(super) fn parse_listing(
             state = ListedState::Stuck;
             reason = with_detail("its submission was not completed", &job.reason);
         }
+        if known.is_some_and(|job| job.cancelled_ms.is_some() && job.failure.is_empty()) {
+            "the pool has deleted the pod".clone_into(&mut reason);
+        }
         let id = objects::name(name);
         ListedJob { name: name.to_owned(), id, cluster: None, state, reason, granted: None }
     };
@@ -97,9 +100,9 @@ fn pod_state(pod: &Value) -> (ListedState, String) {
     let worker = &container(pod, "containerStatuses", WORKER_CONTAINER)["state"];
     let reason = if let Some(unscheduled) = condition(pod, "PodScheduled", "False") {
         let architecture = pod["spec"]["nodeSelector"]["kubernetes.io/arch"].as_str();
-        let nodes = architecture.map(|name| format!(" with the CPU architecture {name}"));
-        let summary = format!("no node{} takes the pod", nodes.unwrap_or_default());
-        with_detail(&summary, text(&unscheduled["message"]))
+        let nodes = architecture.map(|name| format!(" (It selects {name} nodes.)"));
+        with_detail("no node takes the pod", text(&unscheduled["message"]))
+            + &nodes.unwrap_or_default()
     } else if let Some(code) = worker["terminated"]["exitCode"].as_i64() {
         format!("exit status {code}")
     } else if state == ListedState::Waiting {
