@@ -14,7 +14,7 @@ use muster_proto::task::{Checkpoint, FileRef, InputFile, InputKind, ReturnWhen};
 use muster_proto::{RelPath, Span};
 use muster_store::content::ContentStore;
 
-use crate::message::{ExitReason, FinishedRun, RunSpec};
+use crate::message::{ExecutionSpec, ExitReason, FinishedExecution};
 
 pub(crate) use layout::Layout;
 pub(crate) use named_state::{CheckpointHashes, checkpoint_outputs};
@@ -23,11 +23,12 @@ pub(crate) use named_state::{CheckpointHashes, checkpoint_outputs};
 /// outputs that the user receives even on failure, which may not be enough to continue from.
 #[derive(Debug, Default)]
 pub(crate) struct SavedFiles {
-    /// Whether the run has ended by itself, so that the snapshot will probably be dropped.
+    /// Whether the execution has ended by itself, so that the snapshot will probably be dropped.
     pub is_provisional: bool,
     /// Whether a signal may have killed a filter such as `tee` before it had written everything.
     pub has_lost_output: bool,
-    /// The outputs that a successful run lacks, because the user receives them only on failure.
+    /// The outputs that a successful execution lacks, because the user receives them only on
+    /// failure.
     pub returned: Vec<ReturnedFile>,
     /// The files that the user does not receive: the outputs that are returned only on success, and
     /// the files in `undeclared`.
@@ -39,18 +40,19 @@ pub(crate) struct SavedFiles {
     pub undeclared: Vec<RelPath>,
 }
 
-/// Builds the snapshot of an attempt that has saved its state. `run` specifies the attempt, and
-/// `finished` is its result.
+/// Builds the snapshot of an attempt that has saved its state. `execution` specifies the attempt,
+/// and `finished` is its result.
 ///
 /// # Errors
 /// Fails if the snapshot cannot be written to the store.
 pub(crate) fn build_snapshot(
     store: &ContentStore,
-    run: &RunSpec,
-    finished: &FinishedRun,
+    execution: &ExecutionSpec,
+    finished: &FinishedExecution,
     saved: &SavedFiles,
 ) -> io::Result<Checkpoint> {
-    let Some(spec) = run.checkpoint.as_ref().filter(|_| checkpoint_outputs(run).next().is_some())
+    let Some(spec) =
+        execution.checkpoint.as_ref().filter(|_| checkpoint_outputs(execution).next().is_some())
     else {
         // Return an empty snapshot, because a task that declares no checkpoint files restarts from
         // the beginning.
@@ -61,7 +63,7 @@ pub(crate) fn build_snapshot(
     let files = Vec::from_iter(outputs.map(ReturnedFile::to_input));
     // The outputs of a success may include files that the user must not get after an interruption.
     let mixes_outputs = finished.reason == ExitReason::Exited(0)
-        && run.outputs.iter().any(|output| output.when == ReturnWhen::Success);
+        && execution.outputs.iter().any(|output| output.when == ReturnWhen::Success);
     let layout = postcard::to_stdvec(&saved.layout).map_err(io::Error::other)?;
     Ok(Checkpoint {
         withheld: if mixes_outputs { files.len() } else { saved.withheld.len() } as u32,

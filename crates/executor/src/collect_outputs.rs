@@ -1,12 +1,12 @@
-//! Moves a task's output files from its sandbox into the content store after a run. Up to a limit,
-//! each file is listed separately in the run's result. The remaining files, symbolic links and
-//! empty directories go into one tar archive, called the pack.
+//! Moves a task's output files from its sandbox into the content store after an execution. Up to a
+//! limit, each file is listed separately in the execution's result. The remaining files, symbolic
+//! links and empty directories go into one tar archive, called the pack.
 //!
 //! All processes of the task have exited by then, so files do not change while they are read. The
 //! files are untrusted, so no symbolic link is followed out of the sandbox. Unmodified inputs are
 //! not collected.
 
-mod for_later_runs;
+mod for_later_attempts;
 mod link_chains;
 mod linked_directory;
 mod links;
@@ -39,7 +39,7 @@ use rustix::io::Errno;
 
 use super::checkpoint::SavedFiles;
 use super::direct_files::move_output;
-use super::message::{ExitReason, MissingOutput, MissingReason, RunSpec};
+use super::message::{ExecutionSpec, ExitReason, MissingOutput, MissingReason};
 use super::pack::OutputPack;
 use super::staged_files::StagedFiles;
 
@@ -58,7 +58,7 @@ pub(super) struct OutputSources<'a> {
     pub umask: Mode,
 }
 
-/// The outputs that were found in a run's sandbox.
+/// The outputs that were found in an execution's sandbox.
 pub(super) struct CollectedOutputs {
     /// The outputs in declaration order, sorted by name within a declaration. The pack comes last.
     pub outputs: Vec<ReturnedFile>,
@@ -68,12 +68,12 @@ pub(super) struct CollectedOutputs {
     pub missing: Vec<MissingOutput>,
 }
 
-/// Collects the outputs that `run` declares. `reason` says how the run ended. If `saved` is given,
-/// it receives the additional files that a checkpoint snapshot needs. A provisional snapshot whose
-/// files cannot be collected is removed from `saved`.
+/// Collects the outputs that `execution` declares. `reason` says how the execution ended. If
+/// `saved` is given, it receives the additional files that a checkpoint snapshot needs. A
+/// provisional snapshot whose files cannot be collected is removed from `saved`.
 pub(super) fn collect(
     sources: OutputSources<'_>,
-    run: &RunSpec,
+    execution: &ExecutionSpec,
     reason: &ExitReason,
     saved: &mut Option<SavedFiles>,
 ) -> Result<CollectedOutputs, ExitReason> {
@@ -83,9 +83,10 @@ pub(super) fn collect(
         // A client on this host can pick outputs up from `direct_dir` instead of the store. It does
         // so only for the task's final attempt, so use the directory only if no other attempt can
         // follow.
-        direct_dir: (run.direct_dir()).filter(|_| has_succeeded && run.checkpoint.is_none()),
-        excluded: ExcludedPaths::new(&run.excluded_paths),
-        bytes_left: run.output_bytes_max,
+        direct_dir: (execution.direct_dir())
+            .filter(|_| has_succeeded && execution.checkpoint.is_none()),
+        excluded: ExcludedPaths::new(&execution.excluded_paths),
+        bytes_left: execution.output_bytes_max,
         search_steps_left: SEARCH_STEPS_MAX,
         name_bytes: 0,
         outputs: Vec::new(),
@@ -102,7 +103,7 @@ pub(super) fn collect(
         ReturnWhen::Success => has_succeeded,
         ReturnWhen::Failure | ReturnWhen::Checkpoint => !has_succeeded,
     };
-    for output in run.outputs.iter().filter(applies) {
+    for output in execution.outputs.iter().filter(applies) {
         let need = glob::effective_need(output);
         collector.collect_declared(&OutputFile { need, ..output.clone() })?;
     }
@@ -111,17 +112,17 @@ pub(super) fn collect(
     collector.report_unsearched_links();
     if has_succeeded {
         // Dependent tasks need whole output directories, including any unmodified inputs in them.
-        collector.collect_unchanged(run)?;
+        collector.collect_unchanged(execution)?;
     }
     if has_succeeded && !sources.is_empty {
         // Undeclared files only cause a warning, so ignore errors and stay within the result's file
         // limit.
-        let undeclared_files = collector.find_undeclared_files(run).unwrap_or_default();
+        let undeclared_files = collector.find_undeclared_files(execution).unwrap_or_default();
         let entries_left = FILES_PER_TASK_MAX.saturating_sub(collector.listed_count());
         collector.dropped.extend(undeclared_files.into_iter().take(entries_left));
     }
     if let Some(files) = saved {
-        match collector.collect_snapshot_files(run, has_succeeded, files) {
+        match collector.collect_snapshot_files(execution, has_succeeded, files) {
             Err(_) if files.is_provisional => *saved = None,
             result => result?,
         }
@@ -161,7 +162,7 @@ pub(super) fn store_failure(name: &str, error: &io::Error) -> ExitReason {
     ExitReason::CollectingFailed { name: name.to_owned(), reason: error.to_string() }
 }
 
-/// Returns whether the disk or the quota is full. On another disk the run may succeed.
+/// Returns whether the disk or the quota is full. On another disk the execution may succeed.
 pub(super) fn is_no_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
@@ -447,7 +448,7 @@ impl Collector<'_> {
 
     /// Looks up the last component of `name` in `dir`, and collects the entry if it is a regular
     /// file that the task has written. The inner result is the entry's kind, or the reason why this
-    /// entry is missing. An outer error fails the whole run.
+    /// entry is missing. An outer error fails the whole execution.
     fn collect_entry(
         &mut self,
         dir: BorrowedFd<'_>,

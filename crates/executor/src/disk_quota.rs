@@ -19,10 +19,10 @@ use muster_transport::clock::Clock;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
 use rustix::io::Errno;
 
-use super::message::{ExitReason, RunSpec};
+use super::message::{ExecutionSpec, ExitReason};
 use super::sandbox::Sandbox;
 
-/// The disk limits of one run.
+/// The disk limits of one execution.
 pub(super) struct DiskQuota {
     bytes_max: Option<u64>,
     files_max: u64,
@@ -37,13 +37,13 @@ pub(super) struct DiskQuota {
 type FileId = (u64, u64);
 
 impl DiskQuota {
-    /// Returns the quota of `run`, whose inputs have just been placed in `sandbox`.
-    pub fn new(run: &RunSpec, sandbox: &Sandbox, now: Time) -> Self {
-        let is_limited = run.disk_bytes_max.is_some();
+    /// Returns the quota of `execution`, whose inputs have just been placed in `sandbox`.
+    pub fn new(execution: &ExecutionSpec, sandbox: &Sandbox, now: Time) -> Self {
+        let is_limited = execution.disk_bytes_max.is_some();
         let inputs = is_limited.then(|| sandbox.staged.sizes_by_inode());
         Self {
-            bytes_max: run.disk_bytes_max,
-            files_max: run.files_max.saturating_add(sandbox.staged.count()),
+            bytes_max: execution.disk_bytes_max,
+            files_max: execution.files_max.saturating_add(sandbox.staged.count()),
             input_bytes_by_inode: inputs.unwrap_or_default(),
             next_check: now + CHECK_INTERVAL,
             peak_bytes: 0,
@@ -63,7 +63,7 @@ impl DiskQuota {
         Ok(reason)
     }
 
-    /// Measures the sandbox after the run has ended, if the run has a disk space limit.
+    /// Measures the sandbox after the execution has ended, if the execution has a disk space limit.
     pub fn check_final(&mut self, sandbox: &Sandbox) -> io::Result<Option<ExitReason>> {
         match self.bytes_max {
             Some(_) => self.find_exceeded_limit(sandbox),

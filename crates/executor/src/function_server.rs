@@ -1,5 +1,5 @@
 //! Function servers: long-lived processes that stay in a worker slot and handle one function call
-//! after another. Each call is one run.
+//! after another. Each call is one execution.
 //!
 //! A server's standard input is a bidirectional socket; `docs/internals/servers.md` specifies the
 //! protocol. A server is as untrusted as a task, so the server and all its descendants are killed
@@ -15,7 +15,7 @@ use muster_proto::{Digest, Span};
 use rustix::event::PollFlags;
 use rustix::process::Pid;
 
-use super::message::{ExitReason, RunSpec, SharedSpec};
+use super::message::{ExecutionSpec, ExitReason, SharedSpec};
 use super::start_program::{ProgramContext, ProgramStarter};
 use super::sys::{self, StandardStream};
 
@@ -23,12 +23,12 @@ use super::sys::{self, StandardStream};
 pub(super) struct FunctionServer {
     pid: Pid,
     socket: UnixStream,
-    /// The task settings that the server was started with. A run can reuse the server only if the
-    /// run has the same `shared`, `argv`, `software` and `environment`.
+    /// The task settings that the server was started with. An execution can reuse the server only
+    /// if the execution has the same `shared`, `argv`, `software` and `environment`.
     shared: Arc<SharedSpec>,
     argv: Argv,
     software: Option<Digest>,
-    /// The run's `environment` and `user_environment`, as name-value pairs.
+    /// The execution's `environment` and `user_environment`, as name-value pairs.
     environment: [Vec<(String, String)>; 2],
     /// The number of the last call.
     call_number: u32,
@@ -59,10 +59,10 @@ pub(super) enum CallState {
 }
 
 impl FunctionServer {
-    /// Starts the server process for `run`. No call is sent yet.
+    /// Starts the server process for `execution`. No call is sent yet.
     pub fn start(
         starter: &mut ProgramStarter,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         context: &ProgramContext<'_>,
     ) -> Result<Self, ExitReason> {
         let to_exit_reason =
@@ -72,15 +72,15 @@ impl FunctionServer {
         // Make the socket our own standard input temporarily, so that the server inherits it.
         let saved_stdin = io::stdin().as_fd().try_clone_to_owned().map_err(to_exit_reason)?;
         sys::redirect(StandardStream::In, theirs.as_fd()).map_err(to_exit_reason)?;
-        let start_result = starter.start(run, context);
+        let start_result = starter.start(execution, context);
         sys::redirect(StandardStream::In, saved_stdin.as_fd()).map_err(to_exit_reason)?;
         Ok(Self {
             pid: start_result?,
             socket: ours,
-            shared: Arc::clone(&run.shared),
-            argv: run.argv.clone(),
-            software: run.software.as_ref().map(|software| software.file.digest),
-            environment: [run.environment.clone(), run.user_environment.clone()],
+            shared: Arc::clone(&execution.shared),
+            argv: execution.argv.clone(),
+            software: execution.software.as_ref().map(|software| software.file.digest),
+            environment: [execution.environment.clone(), execution.user_environment.clone()],
             call_number: 0,
             unsent: Vec::new(),
             answer: [0; ANSWER_BYTES],
@@ -93,14 +93,15 @@ impl FunctionServer {
         self.pid
     }
 
-    /// Returns whether `run` is a call with the same command, environment and software as this
-    /// server.
-    pub fn can_handle(&self, run: &RunSpec) -> bool {
-        let has_same_spec = || Arc::ptr_eq(&run.shared, &self.shared) || run.shared == self.shared;
-        run.call.is_some()
-            && run.argv == self.argv
-            && [&run.environment, &run.user_environment] == self.environment.each_ref()
-            && run.software.as_ref().map(|software| software.file.digest) == self.software
+    /// Returns whether `execution` is a call with the same command, environment and software as
+    /// this server.
+    pub fn can_handle(&self, execution: &ExecutionSpec) -> bool {
+        let has_same_spec =
+            || Arc::ptr_eq(&execution.shared, &self.shared) || execution.shared == self.shared;
+        execution.call.is_some()
+            && execution.argv == self.argv
+            && [&execution.environment, &execution.user_environment] == self.environment.each_ref()
+            && execution.software.as_ref().map(|software| software.file.digest) == self.software
             && has_same_spec()
     }
 

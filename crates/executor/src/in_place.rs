@@ -18,7 +18,7 @@ use muster_store::{glob, remove_tree};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use rustix::process::{Resource, getrlimit};
 
-use super::message::{ExitReason, MissingOutput, MissingReason, RunSpec};
+use super::message::{ExecutionSpec, ExitReason, MissingOutput, MissingReason};
 use super::staged_files::FileStamp;
 
 /// The user's directory, and the marker that proves its identity.
@@ -88,20 +88,20 @@ const LIMITS: [Option<(Resource, ProcessLimit)>; 10] = [
     Some((Resource::As, ProcessLimit::AddressSpaceBytes)),
 ];
 
-/// The file metadata of a run's declared outputs before it starts, for detecting which outputs the
-/// run writes. An in-place run's outputs are only checked, not collected.
+/// The file metadata of an execution's declared outputs before it starts, for detecting which
+/// outputs the execution writes. An in-place execution's outputs are only checked, not collected.
 pub(super) struct OutputStamps(Vec<Option<FileStamp>>);
 
 impl OutputStamps {
-    pub fn record(dir: BorrowedFd<'_>, run: &RunSpec) -> Self {
-        Self(run.outputs.iter().map(|output| read_stamp(dir, output)).collect())
+    pub fn record(dir: BorrowedFd<'_>, execution: &ExecutionSpec) -> Self {
+        Self(execution.outputs.iter().map(|output| read_stamp(dir, output)).collect())
     }
 
-    /// Returns the required outputs that the run has not written.
+    /// Returns the required outputs that the execution has not written.
     pub fn find_missing(
         &self,
         dir: BorrowedFd<'_>,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         reason: &ExitReason,
     ) -> Vec<MissingOutput> {
         let must_exist = |output: &OutputFile| {
@@ -111,7 +111,7 @@ impl OutputStamps {
         if *reason != ExitReason::Exited(0) {
             return Vec::new();
         }
-        let outputs = run.outputs.iter().zip(&self.0);
+        let outputs = execution.outputs.iter().zip(&self.0);
         outputs
             .filter(|(output, _)| must_exist(output))
             .filter_map(|(output, stamp_before)| {

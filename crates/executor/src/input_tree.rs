@@ -16,7 +16,7 @@ use muster_proto::{Digest, HERE, RelPath};
 use muster_store::content::{COPIED_BYTES_MAX, CheckoutMode, ContentError, ContentStore};
 use rustix::fs::{AtFlags, CWD};
 
-use super::message::{ExitReason, RunSpec};
+use super::message::{ExecutionSpec, ExitReason};
 use super::place_inputs::{
     create_parents, path_of, set_attributes, staging_failure, unpack_archive, usage_of,
 };
@@ -39,17 +39,18 @@ pub(super) enum LargeFiles {
 }
 
 impl<'a> InputTree<'a> {
-    /// Returns the run's input directories that are worth caching. A directory must be large, and
-    /// its path must not overlap with another archive or with an input that another task produces.
-    pub fn find_all(run: &'a RunSpec) -> Vec<Self> {
+    /// Returns the execution's input directories that are worth caching. A directory must be large,
+    /// and its path must not overlap with another archive or with an input that another task
+    /// produces.
+    pub fn find_all(execution: &'a ExecutionSpec) -> Vec<Self> {
         let mut archives: BTreeMap<&RelPath, Vec<&InputFile>> = BTreeMap::new();
-        for input in run.inputs.iter().filter(|input| input.kind == InputKind::Archive) {
+        for input in execution.inputs.iter().filter(|input| input.kind == InputKind::Archive) {
             archives.entry(&input.name).or_default().push(input);
         }
         // `made_inputs` are outputs of other tasks. Their `overlay` field is unrelated to overlay
         // mounts: it means that the files are merged into another input directory.
         let has_merged_input =
-            run.made_inputs.iter().any(|made_input| made_input.overlay.is_some());
+            execution.made_inputs.iter().any(|made_input| made_input.overlay.is_some());
         // An archive named `HERE` is unpacked at the top of the sandbox, so it overlaps everything.
         if has_merged_input || archives.keys().any(|name| name.as_str() == HERE) {
             return Vec::new();
@@ -57,13 +58,13 @@ impl<'a> InputTree<'a> {
         let has_no_overlap = |name: &RelPath| {
             let others = archives.keys().copied().filter(|other| *other != name);
             let mut others =
-                others.chain(run.made_inputs.iter().map(|made_input| &made_input.name));
+                others.chain(execution.made_inputs.iter().map(|made_input| &made_input.name));
             others.all(|other| other.below(name).is_none() && name.below(other).is_none())
         };
         let large_directories = (archives.iter())
             .filter(|(name, parts)| total_bytes(parts) >= PACKED_BYTES_MIN && has_no_overlap(name));
         let trees = large_directories.map(|(name, parts)| {
-            let files = (run.inputs.iter()).filter(|input| {
+            let files = (execution.inputs.iter()).filter(|input| {
                 input.kind != InputKind::Archive && input.name.below(name).is_some()
             });
             InputTree { name, archives: parts.clone(), files: files.collect() }
@@ -92,7 +93,7 @@ impl<'a> InputTree<'a> {
     pub fn build(
         &self,
         store: &ContentStore,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         dir: BorrowedFd<'_>,
         destination: &RelPath,
         large_files: LargeFiles,
@@ -115,7 +116,7 @@ impl<'a> InputTree<'a> {
             |input: &InputFile| InputFile { name: destination.clone(), ..input.clone() };
         for input in &self.archives {
             // The last argument can rename or skip entries. `&Some` keeps them all unchanged.
-            let unpacked = unpack_archive(store, run, dir, &with_destination(input), &Some)?;
+            let unpacked = unpack_archive(store, execution, dir, &with_destination(input), &Some)?;
             names.extend(unpacked.names);
             directories.extend(unpacked.directories);
         }
@@ -128,12 +129,12 @@ impl<'a> InputTree<'a> {
     }
 }
 
-impl RunSpec {
+impl ExecutionSpec {
     /// Returns the size of the inputs that slots could share through an overlay mount instead of
     /// copying them. Returns 0 if a mount is impossible or not worthwhile.
     pub fn overlay_bytes(&self) -> u64 {
         if !self.allows_overlay() || self.software.is_some() {
-            // A run's `software` may be an Apptainer container. An overlay may need a user
+            // An execution's `software` may be an Apptainer container. An overlay may need a user
             // namespace, in which a setuid installation of Apptainer fails.
             return 0;
         }
@@ -146,8 +147,8 @@ impl RunSpec {
         (trees.iter().map(InputTree::bytes)).fold(bytes, u64::saturating_add)
     }
 
-    /// Returns the trees that can be shared through an overlay. A run with checkpoints has none,
-    /// because a checkpoint must track changes to each input file.
+    /// Returns the trees that can be shared through an overlay. An execution with checkpoints has
+    /// none, because a checkpoint must track changes to each input file.
     pub(super) fn shareable_trees(&self) -> Vec<InputTree<'_>> {
         if self.allows_overlay() && self.checkpoint.is_none() {
             InputTree::find_all(self)
@@ -156,9 +157,9 @@ impl RunSpec {
         }
     }
 
-    /// Returns whether the run may use an overlay mount. An in-place run cannot, because it works
-    /// in the user's directory instead of a sandbox. A function call cannot, because one server
-    /// process executes many calls in the same sandbox.
+    /// Returns whether the execution may use an overlay mount. An in-place execution cannot,
+    /// because it works in the user's directory instead of a sandbox. A function call cannot,
+    /// because one server process executes many calls in the same sandbox.
     pub(super) fn allows_overlay(&self) -> bool {
         self.call.is_none() && self.in_place.is_none()
     }

@@ -10,14 +10,14 @@ use std::path::{Path, PathBuf};
 use muster_proto::os_text;
 use muster_transport::clock::wall_ms;
 
-use super::message::RunSpec;
+use super::message::ExecutionSpec;
 
 /// Copies a failed attempt's working directory `work_dir` into `dir`. Does nothing if `dir` is an empty
-/// string, or if `run` has no task ID or no retention time (`keep_failed`).
-pub(super) fn keep_sandbox(dir: &str, run: &RunSpec, work_dir: BorrowedFd<'_>) {
-    let task = run.variables().find(|(name, _)| name == "MUSTER_TASK_ID");
+/// string, or if `execution` has no task ID or no retention time (`keep_failed`).
+pub(super) fn keep_sandbox(dir: &str, execution: &ExecutionSpec, work_dir: BorrowedFd<'_>) {
+    let task = execution.variables().find(|(name, _)| name == "MUSTER_TASK_ID");
     let task = task.map(|(_, task)| task);
-    let (Some(retention), Some(task), false) = (run.shared.keep_failed, task, dir.is_empty())
+    let (Some(retention), Some(task), false) = (execution.shared.keep_failed, task, dir.is_empty())
     else {
         return;
     };
@@ -27,20 +27,20 @@ pub(super) fn keep_sandbox(dir: &str, run: &RunSpec, work_dir: BorrowedFd<'_>) {
     remove_expired(dir);
     let copy = dir.join(format!("{task}-{expires_ms}"));
     let source = PathBuf::from(format!("/proc/self/fd/{}", work_dir.as_raw_fd()));
-    if let Err(error) = copy_tree(&source, &copy).and_then(|()| save_variables(run, &copy)) {
+    if let Err(error) = copy_tree(&source, &copy).and_then(|()| save_variables(execution, &copy)) {
         tracing::warn!(%error, path = %copy.display(), "the sandbox of a failed task cannot be kept");
     }
 }
 
-/// Saves the environment variables that the user set for `run` in a file next to `copy`.
-fn save_variables(run: &RunSpec, copy: &Path) -> io::Result<()> {
+/// Saves the environment variables that the user set for `execution` in a file next to `copy`.
+fn save_variables(execution: &ExecutionSpec, copy: &Path) -> io::Result<()> {
     let entry = |(name, value): &(String, String)| {
         os_text::decode(&format!("{name}={value}\0")).into_owned()
     };
     let mut options = OpenOptions::new();
     let mut file =
         options.write(true).create_new(true).mode(0o600).open(kept_variables_path(copy))?;
-    file.write_all(&Vec::from_iter(run.user_variables().flat_map(entry)))
+    file.write_all(&Vec::from_iter(execution.user_variables().flat_map(entry)))
 }
 
 /// Returns the path of the file that holds a kept sandbox's environment variables, in the format of

@@ -26,7 +26,7 @@ use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags};
 
 use super::input_tree::{InputTree, total_bytes};
-use super::message::RunSpec;
+use super::message::ExecutionSpec;
 use super::sandbox::{SANDBOX_DIR, WORK_DIR, open_directory};
 use super::staged_files::LowerTree;
 
@@ -47,18 +47,21 @@ pub(super) struct LayerFile {
     store_path: PathBuf,
 }
 
-/// Which kinds of input a run gets through its overlay.
+/// Which kinds of input an execution gets through its overlay.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct OverlayInputs {
     pub has_files: bool,
     pub has_trees: bool,
 }
 
-/// Returns the run's large input files that are not part of any of `trees`.
-pub(super) fn large_inputs<'a>(run: &'a RunSpec, trees: &[InputTree<'_>]) -> Vec<&'a InputFile> {
+/// Returns the execution's large input files that are not part of any of `trees`.
+pub(super) fn large_inputs<'a>(
+    execution: &'a ExecutionSpec,
+    trees: &[InputTree<'_>],
+) -> Vec<&'a InputFile> {
     let is_large =
         |input: &InputFile| input.kind != InputKind::Archive && input.file.bytes > COPIED_BYTES_MAX;
-    let inputs = run.inputs.iter();
+    let inputs = execution.inputs.iter();
     inputs
         .filter(|input| is_large(input) && !trees.iter().any(|tree| tree.contains(input)))
         .collect()
@@ -70,12 +73,12 @@ pub(super) fn large_inputs<'a>(run: &'a RunSpec, trees: &[InputTree<'_>]) -> Vec
 /// `work_depth` is the depth of the working directory below the sandbox root.
 pub(super) fn choose_files(
     store: &ContentStore,
-    run: &RunSpec,
+    execution: &ExecutionSpec,
     trees: &[InputTree<'_>],
     work_depth: usize,
 ) -> Vec<LayerFile> {
-    let inputs = large_inputs(run, trees);
-    if !run.allows_overlay() || trees.is_empty() && total_bytes(&inputs) < LAYER_BYTES_MIN {
+    let inputs = large_inputs(execution, trees);
+    if !execution.allows_overlay() || trees.is_empty() && total_bytes(&inputs) < LAYER_BYTES_MIN {
         return Vec::new();
     }
     let files = inputs.into_iter().map(|input| {

@@ -7,7 +7,7 @@
 //!
 //! A worker has many threads and never forks. It starts its own executable again as a small *fork
 //! server*, which forks one *slot supervisor* per slot. A supervisor has a single thread and runs
-//! one task after another. One execution of a task is called a *run* in this crate.
+//! one task after another. Each start of a task's program is an *execution*.
 //!
 //! The supervisor is a subreaper, so all of a task's processes stay its descendants, even a daemon
 //! in its own session. No PID namespace is used. A task's processes are killed:
@@ -28,8 +28,8 @@
 //!
 //! - A *slot* runs one task at a time. Its *sandbox* is the tasks' working directory.
 //! - A *function server* is a long-lived process in a slot that handles one function call after
-//!   another. Each call is one run.
-//! - A *tree* is a large input directory that is unpacked once and reused by later runs.
+//!   another. Each call is one execution.
+//! - A *tree* is a large input directory that is unpacked once and reused by later executions.
 //! - The *pack* is a tar archive of the outputs that are not returned as separate files.
 //! - A checkpoint is a *snapshot* of an interrupted task's files and output streams, from which the
 //!   task's next attempt continues.
@@ -103,9 +103,9 @@ pub use fork_server::{ForkServer, ForkServerConfig, SupervisorLink, UserNamespac
 pub use fork_server_main::run_fork_server;
 pub use kept_sandboxes::{find_kept_sandbox, kept_variables_path, remove_expired};
 pub use message::{
-    CheckpointSpec, Confinement, Decoder, ExitReason, FRAME_BYTES_MAX, FinishedRun, FromSupervisor,
-    MalformedFrame, MissingOutput, MissingReason, RUNS_QUEUED_MAX, RunInPlace, RunSpec, SharedSpec,
-    ToSupervisor, encode,
+    CheckpointSpec, Confinement, Decoder, EXECUTIONS_QUEUED_MAX, ExecutionSpec, ExitReason,
+    FRAME_BYTES_MAX, FinishedExecution, FromSupervisor, InPlaceSpec, MalformedFrame, MissingOutput,
+    MissingReason, SharedSpec, ToSupervisor, encode,
 };
 pub use result_log::read_results;
 pub use shared_trees::TREES_DIR;

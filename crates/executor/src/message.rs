@@ -4,7 +4,7 @@
 //! little-endian length followed by a postcard value.
 
 mod file_bytes;
-mod logged_run;
+mod logged_execution;
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -23,38 +23,38 @@ use muster_store::content::EntryLocation;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The maximum frame length. It is four times the size of the largest task, because a run may list
-/// each of the task's inputs up to three times.
+/// The maximum frame length. It is four times the size of the largest task, because an execution
+/// may list each of the task's inputs up to three times.
 pub const FRAME_BYTES_MAX: usize = 4 * muster_proto::limits::TASK_FRAME_BYTES_MAX;
-/// The maximum number of runs queued in a supervisor. Sending more is a protocol error.
-pub const RUNS_QUEUED_MAX: usize = 1_024;
+/// The maximum number of executions queued in a supervisor. Sending more is a protocol error.
+pub const EXECUTIONS_QUEUED_MAX: usize = 1_024;
 
 /// A request from a worker to a slot supervisor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToSupervisor {
-    /// Sets the shared settings for all following runs, until the next `Shared` message.
+    /// Sets the shared settings for all following executions, until the next `Shared` message.
     Shared(Arc<SharedSpec>),
-    /// Start this run when all earlier runs have ended. Each run is answered by one
-    /// [`FinishedRun`]. Answers arrive in order, except for runs that `Cancel` or `Recall` removes
-    /// from the queue.
-    Run(Box<RunSpec>),
-    /// Terminate this run, or drop it if it has not started. Ignored if it has already ended.
+    /// Start this execution when all earlier executions have ended. Each execution is answered by
+    /// one [`FinishedExecution`]. Answers arrive in order, except for executions that `Cancel` or
+    /// `Recall` removes from the queue.
+    Execute(Box<ExecutionSpec>),
+    /// Terminate this execution, or drop it if it has not started. Ignored if it has already ended.
     Cancel {
-        run_id: u64,
-        /// An upper bound on the run's grace period.
+        execution_id: u64,
+        /// An upper bound on the execution's grace period.
         grace_max: Span,
     },
-    /// Terminate this run with [`ExitReason::Stopped`] and collect its outputs, or drop it if it
-    /// has not started. Ignored if it has already ended.
-    Stop { run_id: u64 },
-    /// Take this run back from the queue. It finishes with [`ExitReason::Recalled`]. Ignored if it
-    /// has started.
-    Recall { run_id: u64 },
-    /// Delete the cached input copies that no run is using, because the disk is full.
+    /// Terminate this execution with [`ExitReason::Stopped`] and collect its outputs, or drop it if
+    /// it has not started. Ignored if it has already ended.
+    Stop { execution_id: u64 },
+    /// Take this execution back from the queue. It finishes with [`ExitReason::Recalled`]. Ignored
+    /// if it has started.
+    Recall { execution_id: u64 },
+    /// Delete the cached input copies that no execution is using, because the disk is full.
     DropIdleCopies,
-    /// Raise the time limit of this run. A shorter limit is ignored.
+    /// Raise the time limit of this execution. A shorter limit is ignored.
     Extend {
-        run_id: u64,
+        execution_id: u64,
         /// The new limit, or `None` for no limit.
         wall_max: Option<Span>,
     },
@@ -71,9 +71,9 @@ pub enum FromSupervisor {
     /// The contents of small output files, for the worker to store. They belong to the next
     /// `Finished` message.
     SmallOutputs(#[serde(with = "file_bytes")] Vec<(Digest, Vec<u8>)>),
-    /// A run has ended and all its processes are dead.
-    Finished(Box<FinishedRun>),
-    /// The total size in bytes of the input copies that the slot keeps for later runs.
+    /// An execution has ended and all its processes are dead.
+    Finished(Box<FinishedExecution>),
+    /// The total size in bytes of the input copies that the slot keeps for later executions.
     CopiesKept(u64),
 }
 
@@ -92,23 +92,24 @@ pub enum Confinement {
 
 /// One execution of a command in the sandbox of a slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RunSpec {
-    /// The ID assigned by the worker, unique among unfinished runs.
-    pub run_id: u64,
-    /// The settings shared with other runs. They are sent separately, in `ToSupervisor::Shared`.
+pub struct ExecutionSpec {
+    /// The ID assigned by the worker, unique among unfinished executions.
+    pub execution_id: u64,
+    /// The settings shared with other executions. They are sent separately, in
+    /// `ToSupervisor::Shared`.
     #[serde(skip)]
     pub shared: Arc<SharedSpec>,
     /// The program and its arguments, or empty to use `SharedSpec::argv`. A program without a slash
     /// is looked up in the `PATH` from `environment`. A relative path with a slash is relative to
     /// the sandbox.
     pub argv: Argv,
-    /// The call's arguments, if this run is a call to a function server. A running server with the
-    /// same program and environment is reused.
+    /// The call's arguments, if this execution is a call to a function server. A running server
+    /// with the same program and environment is reused.
     pub call: Option<Argv>,
     /// Variables added to the shared environment. `MUSTER_SANDBOX`, `WORK_QUEUE_SANDBOX` and
     /// `TMPDIR` are set afterwards, and point into the slot.
     pub environment: Vec<(String, String)>,
-    /// The user's variables for this run, added to the shared ones. They override all others.
+    /// The user's variables for this execution, added to the shared ones. They override all others.
     pub user_environment: Vec<(String, String)>,
     /// The packed environment or image in which the program runs.
     pub software: Option<InputFile>,
@@ -131,7 +132,7 @@ pub struct RunSpec {
     pub outputs: Vec<OutputFile>,
     /// The disk space limit in bytes, excluding inputs.
     pub disk_bytes_max: Option<u64>,
-    /// The memory limit in bytes, for all of the run's processes together.
+    /// The memory limit in bytes, for all of the execution's processes together.
     pub memory_bytes_max: Option<u64>,
     /// The maximum number of files and directories in the sandbox.
     pub files_max: u64,
@@ -142,8 +143,8 @@ pub struct RunSpec {
     /// Up to three paths, relative to the working directory, to open as standard input, output and
     /// error. By default, input is empty and output is captured.
     pub streams: Vec<String>,
-    /// Set if the run uses the user's directory instead of a sandbox.
-    pub in_place: Option<RunInPlace>,
+    /// Set if the execution uses the user's directory instead of a sandbox.
+    pub in_place: Option<InPlaceSpec>,
     /// Patterns for the paths that are excluded from `--output .`.
     pub excluded_paths: Vec<String>,
     /// The maximum number of bytes from the end of each stream to include in the result.
@@ -154,56 +155,56 @@ pub struct RunSpec {
     pub output_bytes_max: u64,
 }
 
-/// A run's checkpoint settings.
+/// An execution's checkpoint settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointSpec {
-    /// The checkpoint from which the run continues; empty for a task's first run.
+    /// The checkpoint from which the execution continues; empty for a task's first execution.
     pub previous: Checkpoint,
-    /// The time after which the run is stopped with [`ExitReason::Stopped`].
+    /// The time after which the execution is stopped with [`ExitReason::Stopped`].
     pub stop_after: Option<Span>,
 }
 
-/// Settings that many runs share, kept separately because they are comparatively large.
+/// Settings that many executions share, kept separately because they are comparatively large.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedSpec {
-    /// The program and its arguments, if they are the same for all runs, as for calls to a function
-    /// server.
+    /// The program and its arguments, if they are the same for all executions, as for calls to a
+    /// function server.
     pub argv: Argv,
-    /// The environment variables that all runs have in common.
+    /// The environment variables that all executions have in common.
     pub environment: Vec<(String, String)>,
-    /// The user's variables that all runs have in common.
+    /// The user's variables that all executions have in common.
     pub user_environment: Vec<(String, String)>,
-    /// How long to keep the sandbox of a failed run.
+    /// How long to keep the sandbox of a failed execution.
     pub keep_failed: Option<Span>,
     /// Whether `sh -c` commands run in bash, if bash is installed.
     pub prefers_bash: bool,
-    /// The cores that each run requests, in thousandths.
+    /// The cores that each execution requests, in thousandths.
     pub cores_milli: u32,
-    /// The CPUs that the runs may use. An empty list allows all CPUs.
+    /// The CPUs that the executions may use. An empty list allows all CPUs.
     pub processors: Vec<u32>,
     /// The directory through which files are exchanged with a `muster` command on this host,
     /// bypassing the content store.
     pub direct_dir: Option<Vec<u8>>,
-    /// The runs' file access restrictions, if any.
+    /// The executions' file access restrictions, if any.
     pub file_access: Option<Arc<crate::file_access::FileAccess>>,
 }
 
-/// The settings of a run in the user's directory.
+/// The settings of an execution in the user's directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RunInPlace {
+pub struct InPlaceSpec {
     pub attempt_no: muster_proto::AttemptNo,
     /// The user's directory and resource limits.
     pub place: InPlace,
-    /// A name for the task, the same for all its runs.
+    /// A name for the task, the same for all its executions.
     pub task: String,
 }
 
-impl RunSpec {
-    /// Creates a run of `argv` with an empty environment, no files, no time limit, no
+impl ExecutionSpec {
+    /// Creates an execution of `argv` with an empty environment, no files, no time limit, no
     /// grace period, and all other limits at their maximum.
-    pub fn new(run_id: u64, argv: Argv) -> Self {
+    pub fn new(execution_id: u64, argv: Argv) -> Self {
         Self {
-            run_id,
+            execution_id,
             shared: Arc::default(),
             argv,
             call: None,
@@ -232,7 +233,7 @@ impl RunSpec {
     }
 }
 
-impl RunSpec {
+impl ExecutionSpec {
     /// The program and its arguments.
     pub(super) fn program(&self) -> &Argv {
         if self.argv.is_empty() { &self.shared.argv } else { &self.argv }
@@ -256,11 +257,11 @@ impl RunSpec {
     }
 }
 
-/// The result and resource usage of a run.
+/// The result and resource usage of an execution.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(from = "logged_run::LoggedRun")]
-pub struct FinishedRun {
-    pub run_id: u64,
+#[serde(from = "logged_execution::LoggedExecution")]
+pub struct FinishedExecution {
+    pub execution_id: u64,
     pub reason: ExitReason,
     /// Wall time from the start of the program to its end.
     pub wall: Span,
@@ -271,9 +272,9 @@ pub struct FinishedRun {
     /// The highest measured memory use of all processes together, in bytes. It is at least the
     /// supervisor's own use, about 3 MiB.
     pub rss_bytes_max: u64,
-    /// Bytes that the run's processes read from files, pipes and sockets.
+    /// Bytes that the execution's processes read from files, pipes and sockets.
     pub read_bytes: u64,
-    /// Bytes that the run's processes wrote.
+    /// Bytes that the execution's processes wrote.
     pub written_bytes: u64,
     /// The peak disk usage excluding inputs, or 0 if it was not measured.
     pub disk_bytes: u64,
@@ -281,17 +282,18 @@ pub struct FinishedRun {
     pub stderr: CapturedStream,
     /// The collected outputs in declaration order, sorted by name within a pattern or directory.
     pub outputs: Vec<ReturnedFile>,
-    /// A sample of the files that the run wrote but that were not collected.
+    /// A sample of the files that the execution wrote but that were not collected.
     pub dropped_files: Vec<DroppedFile>,
     /// The resource limits that are lower on the worker's host than in the user's shell. Set only
-    /// for a run in the user's directory.
+    /// for an execution in the user's directory.
     pub lower_limits: Vec<LowerLimit>,
     /// The outputs that are required but absent, or that exist but could not be collected.
     pub missing: Vec<MissingOutput>,
     /// Inputs that the program overwrote although they were read-only. They have been removed from
     /// the store.
     pub corrupted_inputs: Vec<Digest>,
-    /// The state for the task's next run, if this run uses checkpoints and was interrupted.
+    /// The state for the task's next execution, if this execution uses checkpoints and was
+    /// interrupted.
     pub interruption: Option<Box<Interruption>>,
     /// Whether the shell command ran in bash instead of `sh`.
     pub ran_in_bash: bool,
@@ -299,7 +301,7 @@ pub struct FinishedRun {
     pub killed_processes: Vec<String>,
 }
 
-impl FinishedRun {
+impl FinishedExecution {
     /// Returns whether the program failed or outputs are missing. Cancellation is not a failure.
     pub(super) fn has_failed(&self) -> bool {
         let was_stopped = matches!(
@@ -312,10 +314,10 @@ impl FinishedRun {
             && (self.reason != ExitReason::Exited(0) || !self.missing.is_empty())
     }
 
-    /// Returns the result of a run whose program did not start.
-    pub(super) fn not_started(run_id: u64, reason: ExitReason) -> Self {
+    /// Returns the result of an execution whose program did not start.
+    pub(super) fn not_started(execution_id: u64, reason: ExitReason) -> Self {
         Self {
-            run_id,
+            execution_id,
             reason,
             wall: Span::ZERO,
             user: Span::ZERO,
@@ -338,20 +340,20 @@ impl FinishedRun {
     }
 }
 
-/// The reason why a run finished.
+/// The reason why an execution finished.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExitReason {
     /// The program exited with this code.
     Exited(i32),
     /// This signal killed the program.
     Signalled(i32),
-    /// The run exceeded its time limit.
+    /// The execution exceeded its time limit.
     TimedOut,
-    /// The run was cancelled, so its outputs are not collected.
+    /// The execution was cancelled, so its outputs are not collected.
     Cancelled,
     /// The program was asked to exit. The outputs are the files that it saved.
     Stopped,
-    /// The run was recalled before it started.
+    /// The execution was recalled before it started.
     Recalled,
     /// The program does not exist.
     NotFound,
@@ -376,24 +378,26 @@ pub enum ExitReason {
         /// The error, for the log.
         reason: String,
     },
-    /// The disk had no space for the run's inputs or outputs.
+    /// The disk had no space for the execution's inputs or outputs.
     NoSpace,
-    /// Like [`ExitReason::NoSpace`], but the disk is nearly full even without the run's files.
+    /// Like [`ExitReason::NoSpace`], but the disk is nearly full even without the execution's
+    /// files.
     DiskFull,
-    /// The run was in the user's directory, whose disk or quota was full when the run ended.
+    /// The execution was in the user's directory, whose disk or quota was full when the execution
+    /// ended.
     DirectoryFull,
-    /// Another run may have written to the user's directory at the same time.
+    /// Another execution may have written to the user's directory at the same time.
     Overlapped,
     /// A stream exceeded `stream_bytes_max`, the outputs exceeded `output_bytes_max`, or there were
     /// too many outputs.
     TooMuchOutput,
-    /// The run exceeded a resource limit.
+    /// The execution exceeded a resource limit.
     Exhausted { resource: Resource, measured: u64, limit: u64 },
     /// An input archive cannot be unpacked.
     BadArchive { name: RelPath, fault: ArchiveFault },
     /// This input is unavailable, for example because an earlier task did not produce it.
     InputMissing(RelPath),
-    /// The run's function server cannot run on this host.
+    /// The execution's function server cannot run on this host.
     ServerRefused,
 }
 
@@ -493,9 +497,9 @@ mod tests {
     fn messages_are_decoded_from_chunks_of_any_size() {
         let argv = Argv::new(&["echo", "a b"]).expect("the arguments are valid");
         let messages = [
-            ToSupervisor::Run(Box::new(RunSpec::new(7, argv))),
-            ToSupervisor::Cancel { run_id: 7, grace_max: Span::ZERO },
-            ToSupervisor::Cancel { run_id: u64::MAX, grace_max: Span(u64::MAX) },
+            ToSupervisor::Execute(Box::new(ExecutionSpec::new(7, argv))),
+            ToSupervisor::Cancel { execution_id: 7, grace_max: Span::ZERO },
+            ToSupervisor::Cancel { execution_id: u64::MAX, grace_max: Span(u64::MAX) },
             ToSupervisor::DropIdleCopies,
         ];
         let mut bytes = Vec::new();
@@ -520,8 +524,8 @@ mod tests {
     #[test]
     fn malformed_frames_are_rejected() {
         for malformed_frame in [
-            // In order: too long, an unknown variant, a truncated `Run`, a `Cancel` with a trailing
-            // byte, and an empty frame.
+            // In order: too long, an unknown variant, a truncated `Execute`, a `Cancel` with a
+            // trailing byte, and an empty frame.
             &[255, 255, 255, 255][..],
             &[1, 0, 0, 0, 9][..],
             &[4, 0, 0, 0, 1, 7, 0, 0][..],

@@ -1,8 +1,8 @@
-//! Places the inputs of a run in the sandbox.
+//! Places the inputs of an execution in the sandbox.
 //!
 //! Most inputs come from the worker's content store. Small files are copied. Large files may be
-//! hard-linked or provided by an overlay mount, so this module also checks after the run whether
-//! the task has overwritten any of them in the store.
+//! hard-linked or provided by an overlay mount, so this module also checks after the execution
+//! whether the task has overwritten any of them in the store.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,7 @@ use rustix::io::Errno;
 
 use super::input_tree::InputTree;
 use super::layer::OverlayInputs;
-use super::message::{ExitReason, RunSpec};
+use super::message::{ExecutionSpec, ExitReason};
 use super::place_overlays::{StagedOverlay, place_overlays};
 use super::private_copies::PrivateCopies;
 use super::sandbox::Sandbox;
@@ -40,25 +40,26 @@ const CALL_INPUT_PREFIX: &str = ".muster-";
 /// Identifies a file in the store by its digest and by whether it is data or a program.
 type ObjectKey = (Digest, FileUse);
 
-/// The store files that the current run can reach through hard links.
+/// The store files that the current execution can reach through hard links.
 #[derive(Debug, Default)]
 pub(super) struct StoreLinks {
-    /// Files that may be shared with other runs, with their metadata from before the run.
+    /// Files that may be shared with other executions, with their metadata from before the
+    /// execution.
     shared_links: BTreeMap<ObjectKey, Option<Stamp>>,
-    /// Files to which only this run has links.
+    /// Files to which only this execution has links.
     exclusive_links: BTreeMap<ObjectKey, ExclusiveLink>,
     /// Files that a task has overwritten through an exclusive link. Later tasks get copies instead.
     overwritten: BTreeSet<Digest>,
 }
 
 impl StoreLinks {
-    /// Releases the exclusive links, so that other runs can use the files.
+    /// Releases the exclusive links, so that other executions can use the files.
     pub fn release(&mut self) {
         self.exclusive_links.clear();
     }
 }
 
-/// Returns the exit reason of a run whose archive `input` could not be unpacked.
+/// Returns the exit reason of an execution whose archive `input` could not be unpacked.
 pub(super) fn unpacking_failure(
     store: &ContentStore,
     input: &InputFile,
@@ -83,46 +84,47 @@ pub(super) fn unpacking_failure(
 }
 
 impl Sandbox {
-    /// Places the inputs of `run`, and creates the parent directories of its inputs and outputs.
-    /// `umask` is the task's umask.
+    /// Places the inputs of `execution`, and creates the parent directories of its inputs and
+    /// outputs. `umask` is the task's umask.
     pub fn stage_inputs(
         &mut self,
         store: &ContentStore,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         umask: Mode,
     ) -> Result<(), ExitReason> {
-        let run = &*mask_made_input_modes(run, umask);
-        self.private_copies.iter_mut().for_each(PrivateCopies::begin_run);
+        let execution = &*mask_made_input_modes(execution, umask);
+        self.private_copies.iter_mut().for_each(PrivateCopies::begin_execution);
         self.store_links.shared_links.clear();
         self.staged.clear();
         // Nest the working directory, so that inputs such as `../a` stay inside the sandbox.
-        let work_depth = run.inputs.iter().map(|input| input.name.levels_up()).max();
+        let work_depth = execution.inputs.iter().map(|input| input.name.levels_up()).max();
         let work_depth = work_depth.unwrap_or(0);
-        let mounted_inputs = self.mount_layer(store, run, work_depth)?;
+        let mounted_inputs = self.mount_layer(store, execution, work_depth)?;
         let current_dir = || RelPath::new(HERE).expect("the directory itself is a path");
         (self.enter(work_depth)).map_err(|error| staging_failure(&current_dir(), &error))?;
-        let trees = InputTree::find_all(run);
+        let trees = InputTree::find_all(execution);
         let is_outside_trees = |input: &&InputFile| !trees.iter().any(|tree| tree.contains(input));
-        let inputs = run.inputs.iter().filter(is_outside_trees);
+        let inputs = execution.inputs.iter().filter(is_outside_trees);
         let is_archive = |input: &&InputFile| input.kind == InputKind::Archive;
         for input in inputs.clone().filter(|input| !is_archive(input)) {
             let result = self.create_parents(&input.name);
             result
-                .and_then(|()| self.place_input(store, run, input, mounted_inputs))
+                .and_then(|()| self.place_input(store, execution, input, mounted_inputs))
                 .map_err(|error| staging_failure(&input.name, &error))?;
         }
-        self.place_direct_inputs(run)?;
+        self.place_direct_inputs(execution)?;
         let slot = self.slot.as_fd();
         let work = self.work_dir.as_fd();
         for tree in trees.iter().filter(|_| !mounted_inputs.has_trees) {
             let places = TreeDirectories { slot, work };
-            (self.slot_trees).place(store, run, tree, places, &mut self.staged)?;
+            (self.slot_trees).place(store, execution, tree, places, &mut self.staged)?;
         }
         // Unpack archives last, so that no input is written through a symbolic link from an
         // archive.
         let mut unpacked = Vec::new();
         // Skip the archive entries whose paths belong to inputs that other tasks have made.
-        let made_names = BTreeSet::from_iter(run.made_inputs.iter().map(|made| made.name.as_str()));
+        let made_names =
+            BTreeSet::from_iter(execution.made_inputs.iter().map(|made| made.name.as_str()));
         let is_from_other_task = |name: &RelPath| {
             let name = name.as_str();
             let mut ancestors = name.match_indices('/').map(|(index, _)| &name[..index]);
@@ -131,12 +133,12 @@ impl Sandbox {
                 || ancestors.any(|ancestor| made_names.contains(ancestor))
         };
         for input in inputs.clone().filter(is_archive) {
-            unpacked.push(self.unpack_archive(store, run, input, &|name| {
+            unpacked.push(self.unpack_archive(store, execution, input, &|name| {
                 (!is_from_other_task(&name)).then_some(name)
             })?);
         }
-        unpacked.extend(self.place_made_inputs(store, run, umask)?);
-        let outputs = run.outputs.iter();
+        unpacked.extend(self.place_made_inputs(store, execution, umask)?);
+        let outputs = execution.outputs.iter();
         for output in outputs.filter(|output| output.name.levels_up() == 0) {
             self.create_parents(&muster_store::glob::name_to_prepare(output))
                 .map_err(|error| staging_failure(&output.name, &error))?;
@@ -153,17 +155,17 @@ impl Sandbox {
                 .apply(self.work_dir.as_fd())
                 .map_err(|error| staging_failure(&directory.name, &error))?;
         }
-        match &run.checkpoint {
-            Some(spec) => self.restore(store, run, &spec.previous),
+        match &execution.checkpoint {
+            Some(spec) => self.restore(store, execution, &spec.previous),
             None => Ok(()),
         }
     }
 
     /// Places the inputs that come directly from a `muster` command on this host, bypassing the
     /// store.
-    fn place_direct_inputs(&mut self, run: &RunSpec) -> Result<(), ExitReason> {
-        for input in &run.direct_inputs {
-            let dir = run.direct_dir();
+    fn place_direct_inputs(&mut self, execution: &ExecutionSpec) -> Result<(), ExitReason> {
+        for input in &execution.direct_inputs {
+            let dir = execution.direct_dir();
             let dir = dir.ok_or_else(|| ExitReason::InputMissing(input.name.clone()))?;
             (self.create_parents(&input.name))
                 .map_err(|error| staging_failure(&input.name, &error))?;
@@ -181,13 +183,14 @@ impl Sandbox {
     fn place_made_inputs(
         &self,
         store: &ContentStore,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         umask: Mode,
     ) -> Result<Vec<Unpacked>, ExitReason> {
         let mut placed = Vec::new();
         let mut overlays = Vec::new();
-        for made in &run.made_inputs {
-            let mut unpacked = self.unpack_made_input(store, run, made, umask)?.unwrap_or_default();
+        for made in &execution.made_inputs {
+            let mut unpacked =
+                self.unpack_made_input(store, execution, made, umask)?.unwrap_or_default();
             if let Some(overlay) = &made.overlay {
                 unpacked.names.extend(made.files.iter().map(|file| file.name.clone()));
                 overlays.push(StagedOverlay {
@@ -199,9 +202,9 @@ impl Sandbox {
                 placed.push(unpacked);
             }
         }
-        for made in run.made_inputs.iter().filter(|made| made.overlay.is_none()) {
+        for made in execution.made_inputs.iter().filter(|made| made.overlay.is_none()) {
             // Check that the input exists, following symbolic links, because a link may point to an
-            // output that this run does not receive.
+            // output that this execution does not receive.
             rustix::fs::statat(&self.work_dir, &*made.name.as_bytes(), AtFlags::empty())
                 .map_err(|_| ExitReason::InputMissing(made.name.clone()))?;
         }
@@ -213,11 +216,11 @@ impl Sandbox {
         Ok(placed)
     }
 
-    /// Unpacks the entries that this run needs from another task's output archive.
+    /// Unpacks the entries that this execution needs from another task's output archive.
     fn unpack_made_input(
         &self,
         store: &ContentStore,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         made: &MadeInput,
         umask: Mode,
     ) -> Result<Option<Unpacked>, ExitReason> {
@@ -232,18 +235,18 @@ impl Sandbox {
             moved.filter(|name| name.levels_up() == 0)
         };
         let unpacker =
-            Unpacker::new(self.work_dir.as_fd(), &pack.name, run).with_selection(&select);
+            Unpacker::new(self.work_dir.as_fd(), &pack.name, execution).with_selection(&select);
         unpack_with(store, unpacker.with_umask(umask), pack).map(Some)
     }
 
     pub(super) fn unpack_archive(
         &self,
         store: &ContentStore,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         input: &InputFile,
         select: Selection<'_>,
     ) -> Result<Unpacked, ExitReason> {
-        unpack_archive(store, run, self.work_dir.as_fd(), input, select)
+        unpack_archive(store, execution, self.work_dir.as_fd(), input, select)
     }
 
     /// Checks the linked inputs that may have been modified since `staged_ms`, a wall-clock time.
@@ -295,11 +298,12 @@ impl Sandbox {
 
     /// Places one input so that the task's changes stay in the sandbox. Small inputs are verified
     /// and copied. A large `InputKind::File` needs its own permissions and modification time, which
-    /// a hard link cannot have. It gets a private copy instead, which is reused for later runs.
+    /// a hard link cannot have. It gets a private copy instead, which is reused for later
+    /// executions.
     fn place_input(
         &mut self,
         store: &ContentStore,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         input: &InputFile,
         mounted_inputs: OverlayInputs,
     ) -> io::Result<()> {
@@ -317,7 +321,8 @@ impl Sandbox {
             }
             InputKind::File(_) => self.place_private_copy(store, input),
             InputKind::Data
-                if run.call.is_some() && input.name.as_str().starts_with(CALL_INPUT_PREFIX) =>
+                if execution.call.is_some()
+                    && input.name.as_str().starts_with(CALL_INPUT_PREFIX) =>
             {
                 self.place_link(store, input)
             }
@@ -361,11 +366,11 @@ impl Sandbox {
     }
 
     /// Places an input for a task that runs as root, and so can write through any hard link.
-    /// Normally the task gets an exclusive link, which means that no other run uses the store's
-    /// file meanwhile.
+    /// Normally the task gets an exclusive link, which means that no other execution uses the
+    /// store's file meanwhile.
     ///
-    /// The task gets a private copy in three cases: another run is using the file, an earlier task
-    /// overwrote it, or it is a data file that has other hard links, for example from another
+    /// The task gets a private copy in three cases: another execution is using the file, an earlier
+    /// task overwrote it, or it is a data file that has other hard links, for example from another
     /// store.
     fn place_exclusively(
         &mut self,
@@ -396,7 +401,7 @@ impl Sandbox {
     ) -> Result<(), ContentError> {
         if self.private_copies.is_none() {
             let mut copies = PrivateCopies::create(self.slot()?)?;
-            copies.begin_run();
+            copies.begin_execution();
             self.private_copies = Some(copies);
         }
         let work = self.work_dir.as_fd();
@@ -412,19 +417,19 @@ impl Sandbox {
 
 /// Applies `umask` to those outputs of other tasks that were recorded with default permissions. For
 /// example, mode 666 becomes 644 with umask 022.
-fn mask_made_input_modes(run: &RunSpec, umask: Mode) -> Cow<'_, RunSpec> {
-    if run.made_inputs.is_empty() {
-        return Cow::Borrowed(run);
+fn mask_made_input_modes(execution: &ExecutionSpec, umask: Mode) -> Cow<'_, ExecutionSpec> {
+    if execution.made_inputs.is_empty() {
+        return Cow::Borrowed(execution);
     }
-    let mut run = run.clone();
-    let made = run.made_inputs.iter().flat_map(|made| &made.files);
+    let mut execution = execution.clone();
+    let made = execution.made_inputs.iter().flat_map(|made| &made.files);
     let made = BTreeSet::from_iter(made.map(|file| &file.name));
-    for input in run.inputs.iter_mut().filter(|input| made.contains(&input.name)) {
+    for input in execution.inputs.iter_mut().filter(|input| made.contains(&input.name)) {
         if let InputKind::File(attributes) = &mut input.kind {
             attributes.mode = mask_default_mode(attributes.mode, umask);
         }
     }
-    Cow::Owned(run)
+    Cow::Owned(execution)
 }
 
 /// Applies `umask` to the modes 666 and 777, which outputs use to mean "default permissions".
@@ -467,12 +472,12 @@ pub(super) fn create_parents(dir: BorrowedFd<'_>, name: &RelPath) -> io::Result<
 /// Unpacks the selected entries of an archive below `dir`.
 pub(super) fn unpack_archive(
     store: &ContentStore,
-    run: &RunSpec,
+    execution: &ExecutionSpec,
     dir: BorrowedFd<'_>,
     input: &InputFile,
     select: Selection<'_>,
 ) -> Result<Unpacked, ExitReason> {
-    unpack_with(store, Unpacker::new(dir, &input.name, run).with_selection(select), input)
+    unpack_with(store, Unpacker::new(dir, &input.name, execution).with_selection(select), input)
 }
 
 fn unpack_with(

@@ -1,4 +1,4 @@
-//! Private copies of large inputs, which a worker slot reuses from one run to the next.
+//! Private copies of large inputs, which a worker slot reuses from one execution to the next.
 //!
 //! Tasks get copies because they may modify their inputs, and because each input keeps its original
 //! permissions and modification time. Copying a large file every time would take longer than most
@@ -32,7 +32,7 @@ pub(super) struct PrivateCopies {
     /// The keys of copies that were removed after a single use. If the same input is needed again,
     /// its new copy starts with `is_reused` set, so that `remove_used_once` keeps it.
     used_once: BTreeSet<CopyKey>,
-    run_count: u64,
+    execution_count: u64,
 }
 
 /// Identifies a copy by its contents and its attributes in the sandbox.
@@ -59,9 +59,9 @@ impl CopyKey {
 
 struct PrivateCopy {
     bytes: u64,
-    /// The value of `run_count` when the copy was last used.
-    last_run: u64,
-    /// Whether more than one run has used the copy.
+    /// The value of `execution_count` when the copy was last used.
+    last_execution: u64,
+    /// Whether more than one execution has used the copy.
     is_reused: bool,
     state: CopyState,
 }
@@ -72,7 +72,7 @@ enum CopyState {
     Idle(Stat),
     /// Linked into the sandbox.
     InUse(Stat),
-    /// Unchanged at the end of its run. Its link in the sandbox is about to be removed.
+    /// Unchanged at the end of its execution. Its link in the sandbox is about to be removed.
     Returned,
 }
 
@@ -84,13 +84,13 @@ impl PrivateCopies {
             slot,
             copies: BTreeMap::new(),
             used_once: BTreeSet::new(),
-            run_count: 0,
+            execution_count: 0,
         })
     }
 
-    /// Advances the run counter, which orders copies by last use.
-    pub fn begin_run(&mut self) {
-        self.run_count += 1;
+    /// Advances the execution counter, which orders copies by last use.
+    pub fn begin_execution(&mut self) {
+        self.execution_count += 1;
     }
 
     /// Links a copy of `input` into the sandbox, and creates the copy if necessary.
@@ -114,7 +114,7 @@ impl PrivateCopies {
         match rustix::fs::linkat(&self.dir, &file, sandbox, &target, AtFlags::empty()) {
             Err(errno) if cannot_link(&errno.into()) => {
                 // The file system has no hard links, so move the copy into the sandbox. The next
-                // run makes a new copy.
+                // execution makes a new copy.
                 self.copies.remove(&key);
                 return Ok(rustix::fs::renameat(&self.dir, &file, sandbox, &target)?);
             }
@@ -122,7 +122,7 @@ impl PrivateCopies {
         }
         let copy = PrivateCopy {
             bytes: input.file.bytes,
-            last_run: self.run_count,
+            last_execution: self.execution_count,
             is_reused,
             state: CopyState::InUse(self.stat(key).map_err(io::Error::from)?),
         };
@@ -130,8 +130,8 @@ impl PrivateCopies {
         Ok(())
     }
 
-    /// Removes the copies that the last run has changed, then evicts the least recently used copies
-    /// until the limits are met. The caller must then empty the sandbox and call
+    /// Removes the copies that the last execution has changed, then evicts the least recently used
+    /// copies until the limits are met. The caller must then empty the sandbox and call
     /// `mark_returned_as_idle`.
     pub fn reclaim(&mut self) -> io::Result<()> {
         if self.copies.is_empty() {
@@ -157,8 +157,9 @@ impl PrivateCopies {
             return copies.into_iter().try_for_each(|key| self.remove(key));
         }
         while self.copies.len() > COUNT_MAX || self.bytes() > BYTES_MAX {
-            let unused = self.copies.iter().filter(|(_, copy)| copy.last_run < self.run_count);
-            let Some((key, _)) = unused.min_by_key(|(_, copy)| copy.last_run) else {
+            let unused =
+                self.copies.iter().filter(|(_, copy)| copy.last_execution < self.execution_count);
+            let Some((key, _)) = unused.min_by_key(|(_, copy)| copy.last_execution) else {
                 break;
             };
             let key = *key;
@@ -167,15 +168,16 @@ impl PrivateCopies {
         Ok(())
     }
 
-    /// Removes the copies that a single earlier run used and the latest run did not. Most inputs
-    /// are never reused, and freeing their page cache promptly makes the next copy cheaper to
-    /// write.
+    /// Removes the copies that a single earlier execution used and the latest execution did not.
+    /// Most inputs are never reused, and freeing their page cache promptly makes the next copy
+    /// cheaper to write.
     fn remove_used_once(&mut self) -> io::Result<()> {
         if self.used_once.len() > USED_ONCE_MAX {
             self.used_once.clear();
         }
         let copies = self.copies.iter();
-        let unused = copies.filter(|(_, copy)| !copy.is_reused && copy.last_run < self.run_count);
+        let unused = copies
+            .filter(|(_, copy)| !copy.is_reused && copy.last_execution < self.execution_count);
         for key in Vec::from_iter(unused.map(|(key, _)| *key)) {
             self.used_once.insert(key);
             self.remove(key)?;
@@ -228,7 +230,8 @@ impl PrivateCopies {
         rustix::fs::statat(&self.dir, file_name(key), AtFlags::SYMLINK_NOFOLLOW)
     }
 
-    /// Creates a copy. If the disk is full, the copies that the current run does not use are removed first.
+    /// Creates a copy. If the disk is full, the copies that the current execution does not use are
+    /// removed first.
     fn create_copy(
         &mut self,
         store: &ContentStore,
@@ -247,7 +250,7 @@ impl PrivateCopies {
         self.copy_from_store(store, key)
     }
 
-    /// Removes all copies that the current run does not use.
+    /// Removes all copies that the current execution does not use.
     pub fn drop_idle(&mut self) -> io::Result<()> {
         let is_idle = |copy: &PrivateCopy| !matches!(copy.state, CopyState::InUse(_));
         let idle_copies = self.copies.iter().filter(|(_, copy)| is_idle(copy));
@@ -322,7 +325,7 @@ fn is_same(a: &Stat, b: &Stat) -> bool {
 
 /// Name of the copies' directory within the slot.
 pub(super) const COPIES_DIR: &CStr = c"copies";
-/// The maximum number of copies in a slot, excluding the current run's copies.
+/// The maximum number of copies in a slot, excluding the current execution's copies.
 const COUNT_MAX: usize = 256;
 /// The maximum number of entries in `used_once`.
 const USED_ONCE_MAX: usize = 4 * COUNT_MAX;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use muster_proto::task::Argv;
 
-use super::message::{Decoder, FinishedRun, encode};
+use super::message::{Decoder, FinishedExecution, encode};
 
 /// A slot's two log files. When the current file is full, the other is overwritten.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ impl ResultLog {
 
     /// Appends the result of the command `argv`. A write error, such as a full disk, disables the
     /// log.
-    pub fn add(&mut self, argv: &Argv, finished: &FinishedRun) {
+    pub fn add(&mut self, argv: &Argv, finished: &FinishedExecution) {
         let Some(file) = &mut self.file else { return };
         self.buffer.clear();
         encode(&(argv, finished), &mut self.buffer);
@@ -55,7 +55,7 @@ impl ResultLog {
 }
 
 /// Reads all result logs in `dir`. Returns each result with its command line.
-pub fn read_results(dir: &Path) -> Vec<(Argv, FinishedRun)> {
+pub fn read_results(dir: &Path) -> Vec<(Argv, FinishedExecution)> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut results = Vec::new();
     for entry in entries {

@@ -9,8 +9,8 @@ use muster_transport::clock::Clock;
 
 use super::disk_quota::DiskQuota;
 use super::function_server::EXIT_CODE_UNANSWERED;
-use super::in_place::claim::RunClaim;
-use super::message::{ExitReason, RunSpec};
+use super::in_place::claim::AttemptClaim;
+use super::message::{ExecutionSpec, ExitReason};
 use super::sandbox::Sandbox;
 use super::sys::{self, ExitedProcess, Reaped, WaitMode};
 use super::usage_watch::UsageWatch;
@@ -65,13 +65,13 @@ pub(super) enum PeriodicWork {
     /// Measure the sandbox's disk usage.
     Quota(DiskQuota),
     /// Renew the claim that keeps other attempts of the task out of the user's directory.
-    Claim(RunClaim),
+    Claim(AttemptClaim),
     /// No periodic work, for a program that only prepares a task.
     None,
 }
 
 impl PeriodicWork {
-    /// Does the work if it is due. Returns an exit reason if the run must be stopped.
+    /// Does the work if it is due. Returns an exit reason if the execution must be stopped.
     pub fn perform(&mut self, clock: &Clock, sandbox: &Sandbox) -> io::Result<Option<ExitReason>> {
         match self {
             PeriodicWork::None => Ok(None),
@@ -230,28 +230,32 @@ impl RunningProgram {
 
     /// Returns the longer of the original and the extended time limit, or `None` if either is
     /// unlimited.
-    pub fn time_limit(&self, run: &RunSpec) -> Option<Span> {
-        Some(run.wall_max?.max(self.extended_limit?))
+    pub fn time_limit(&self, execution: &ExecutionSpec) -> Option<Span> {
+        Some(execution.wall_max?.max(self.extended_limit?))
     }
 
     /// Returns the time until the wall time limit.
-    pub fn time_left(&self, run: &RunSpec) -> Option<Duration> {
-        Some(self.clock.until(self.started + self.suspended_time + self.time_limit(run)?))
+    pub fn time_left(&self, execution: &ExecutionSpec) -> Option<Duration> {
+        Some(self.clock.until(self.started + self.suspended_time + self.time_limit(execution)?))
     }
 
     /// Returns the time until the program is stopped for a checkpoint, if one is scheduled.
-    pub fn time_until_checkpoint(&self, run: &RunSpec) -> Option<Duration> {
-        Some(self.clock.until(self.started + run.checkpoint.as_ref()?.stop_after?))
+    pub fn time_until_checkpoint(&self, execution: &ExecutionSpec) -> Option<Duration> {
+        Some(self.clock.until(self.started + execution.checkpoint.as_ref()?.stop_after?))
     }
 
     /// Returns the time to wait until the limits must be checked.
-    pub fn poll_timeout(&self, run: &RunSpec) -> Duration {
+    pub fn poll_timeout(&self, execution: &ExecutionSpec) -> Duration {
         if let Some(kill_at) = self.survivors_kill_at {
             return self.clock.until(kill_at).min(CHECK_INTERVAL);
         }
         let time_left = match &self.stop {
             Some(stop) => Some(self.clock.until(stop.kill_at)),
-            None => self.time_left(run).into_iter().chain(self.time_until_checkpoint(run)).min(),
+            None => self
+                .time_left(execution)
+                .into_iter()
+                .chain(self.time_until_checkpoint(execution))
+                .min(),
         };
         let timeout = self.clock.until(self.usage_watch.next_check);
         let timeout = time_left.map_or(timeout, |time_left| time_left.min(timeout));

@@ -33,7 +33,7 @@ use rustix::path::Arg;
 use super::clean_mark::CleanMark;
 use super::input_tree::InputTree;
 use super::layer::{self, Mounts, OverlayInputs};
-use super::message::{ExitReason, RunSpec};
+use super::message::{ExecutionSpec, ExitReason};
 use super::place_inputs::{StoreLinks, staging_failure};
 use super::private_copies::{COPIES_DIR, PrivateCopies};
 use super::shared_trees::SharedTrees;
@@ -51,7 +51,7 @@ pub(super) struct Sandbox {
     underlying_root: Option<OwnedFd>,
     /// Whether layers can be mounted.
     pub(super) mounts: Mounts,
-    /// The current run's working directory: the sandbox root or a subdirectory.
+    /// The current execution's working directory: the sandbox root or a subdirectory.
     pub(super) work_dir: OwnedFd,
     /// The depth of the working directory below the sandbox root.
     work_depth: usize,
@@ -73,7 +73,7 @@ pub(super) struct Sandbox {
     /// The size of the worker's cache, which also limits the size of idle trees.
     pub(super) cache_bytes_max: u64,
     pub(super) store_links: StoreLinks,
-    /// The files of the current run as they were when its program started.
+    /// The files of the current execution as they were when its program started.
     pub(super) staged: StagedFiles,
     /// Buffer for [`remove_tree::read_entries`].
     buffer: Vec<MaybeUninit<u8>>,
@@ -170,24 +170,24 @@ impl Sandbox {
         layer::bytes_below(self.slot.as_fd(), self.staged.trees(), path)
     }
 
-    /// Mounts an overlay with the run's large files and trees, if this host allows it. The sandbox
-    /// must be empty.
+    /// Mounts an overlay with the execution's large files and trees, if this host allows it. The
+    /// sandbox must be empty.
     pub(super) fn mount_layer(
         &mut self,
         store: &ContentStore,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         levels: usize,
     ) -> Result<OverlayInputs, ExitReason> {
         if self.mounts == Mounts::None {
             return Ok(OverlayInputs::default());
         }
-        let trees = run.shareable_trees();
+        let trees = execution.shareable_trees();
         let mut lower_trees = Vec::new();
         for tree in &trees {
             let place = layer::path_from_sandbox_root(tree.name, levels);
             let place = place.and_then(|path| RelPath::of_bytes(path.as_os_str().as_bytes()).ok());
             if let Some(place) = place
-                && let Some(dir) = self.shared_trees.open(store, run, tree, &place)?
+                && let Some(dir) = self.shared_trees.open(store, execution, tree, &place)?
             {
                 let [place, name] = [&place, tree.name].map(|path| path.as_bytes().into_owned());
                 lower_trees.push(LowerTree { dir, path_in_layer: place, name });
@@ -199,11 +199,11 @@ impl Sandbox {
         }
         // Choose the large files that belong to no tree. A file in a tree is placed together with
         // that tree, whether the tree is mounted or copied.
-        let all_trees = InputTree::find_all(run);
-        let files = layer::choose_files(store, run, &all_trees, levels);
+        let all_trees = InputTree::find_all(execution);
+        let files = layer::choose_files(store, execution, &all_trees, levels);
         // `choose_files` chooses all of these files or none. If it chose none, they need private
         // copies. Use no overlay then, because the copies cannot be hard-linked into an overlay.
-        if files.is_empty() && !layer::large_inputs(run, &all_trees).is_empty() {
+        if files.is_empty() && !layer::large_inputs(execution, &all_trees).is_empty() {
             return Ok(OverlayInputs::default());
         }
         let overlay_inputs =
@@ -211,7 +211,7 @@ impl Sandbox {
         if !overlay_inputs.has_files && !overlay_inputs.has_trees {
             return Ok(overlay_inputs);
         }
-        let to_exit_reason = |error| staging_failure(&run.inputs[0].name, &error);
+        let to_exit_reason = |error| staging_failure(&execution.inputs[0].name, &error);
         self.enter(0).map_err(to_exit_reason)?;
         let slot = self.slot.as_fd();
         let root = self.root.as_fd();
@@ -253,7 +253,7 @@ impl Sandbox {
         files.saturating_add(self.slot_trees.bytes())
     }
 
-    /// Removes the private copies and the trees that no run uses.
+    /// Removes the private copies and the trees that no execution uses.
     ///
     /// # Errors
     /// Fails if a copy cannot be removed.

@@ -23,7 +23,7 @@ use muster_store::remove_tree::{remove_contents, remove_tree};
 use rustix::fs::{FlockOperation, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, flock};
 
 use super::input_tree::{InputTree, LargeFiles};
-use super::message::{ExitReason, RunSpec};
+use super::message::{ExecutionSpec, ExitReason};
 use super::place_inputs::staging_failure;
 
 /// Name of the cache directory within a worker's state directory.
@@ -33,7 +33,7 @@ pub const TREES_DIR: &str = "trees";
 #[derive(Clone, Debug)]
 pub(super) struct SharedTrees {
     dir: PathBuf,
-    /// The maximum total size of the trees that no run uses.
+    /// The maximum total size of the trees that no execution uses.
     idle_bytes_max: u64,
 }
 
@@ -53,7 +53,7 @@ impl SharedTrees {
     pub fn open(
         &self,
         store: &ContentStore,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         tree: &InputTree<'_>,
         destination: &RelPath,
     ) -> Result<Option<OwnedFd>, ExitReason> {
@@ -80,7 +80,7 @@ impl SharedTrees {
                 // Empty the directory first, because another slot may have died while building in
                 // it.
                 remove_contents(dir.as_fd()).map_err(|error| staging_failure(tree.name, &error))?;
-                tree.build(store, run, dir.as_fd(), destination, LargeFiles::Linked)
+                tree.build(store, execution, dir.as_fd(), destination, LargeFiles::Linked)
             };
             let mut result = build();
             if result == Err(ExitReason::NoSpace) && self.remove_idle() {
@@ -96,7 +96,7 @@ impl SharedTrees {
         Ok(None)
     }
 
-    /// Removes all trees that no run uses. Returns whether any was removed.
+    /// Removes all trees that no execution uses. Returns whether any was removed.
     pub fn remove_idle(&self) -> bool {
         self.remove_idle_beyond(0)
     }

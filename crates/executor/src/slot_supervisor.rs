@@ -1,7 +1,7 @@
 //! The main loop of a slot supervisor. It runs one task at a time, and reports the result once all
 //! of the task's processes are dead.
 //!
-//! The worker sends runs over a socket. `execute` takes each run through these steps:
+//! The worker sends executions over a socket. `execute` takes each execution through these steps:
 //!
 //! 1. It places the inputs in the sandbox, and prepares the software.
 //! 2. It starts the program. If the task is a function call, it instead sends the call to the
@@ -9,11 +9,11 @@
 //! 3. `wait_for_end` enforces the limits, reads the worker's messages, and kills leftover
 //!    processes.
 //! 4. `build_result` stores the streams, the outputs and a checkpoint.
-//! 5. `clean_up` empties the sandbox for the next run.
+//! 5. `clean_up` empties the sandbox for the next execution.
 //!
 //! `execute_in_place` performs the same steps in the user's own directory instead of a sandbox.
 //! `docs/decisions/0002-slot-supervisor.md` explains why each slot has a process, and
-//! `0004-queued-runs.md` explains why runs are queued in that process.
+//! `0004-queued-runs.md` explains why executions are queued in that process.
 
 mod end_task;
 mod full_disk;
@@ -49,8 +49,8 @@ use super::function_server::FunctionServer;
 use super::io_counter::IoCounter;
 use super::kept_sandboxes::keep_sandbox;
 use super::message::{
-    Confinement, Decoder, ExitReason, FinishedRun, FromSupervisor, RUNS_QUEUED_MAX, RunSpec,
-    SharedSpec, ToSupervisor, encode,
+    Confinement, Decoder, EXECUTIONS_QUEUED_MAX, ExecutionSpec, ExitReason, FinishedExecution,
+    FromSupervisor, SharedSpec, ToSupervisor, encode,
 };
 use super::orphan_guard::OrphanGuard;
 use super::result_log::ResultLog;
@@ -105,8 +105,8 @@ struct SlotSupervisor<'a> {
     /// The function server, which is kept running between calls.
     function_server: Option<FunctionServer>,
     sandbox: Sandbox,
-    /// The file with which the last in-place run kept other attempts out of the user's directory.
-    /// The next in-place run reuses it.
+    /// The file with which the last in-place execution kept other attempts out of the user's
+    /// directory. The next in-place execution reuses it.
     heartbeat: Option<Heartbeat>,
     streams: Streams,
     space_watch: SpaceWatch,
@@ -115,16 +115,17 @@ struct SlotSupervisor<'a> {
     /// The directory for copies of failed tasks' sandboxes; empty for none.
     kept_dir: &'a str,
     decoder: Decoder,
-    /// The runs that have not started yet.
-    queue: VecDeque<Box<RunSpec>>,
-    /// The settings from the worker's latest `Shared` message. They apply to all runs that follow.
+    /// The executions that have not started yet.
+    queue: VecDeque<Box<ExecutionSpec>>,
+    /// The settings from the worker's latest `Shared` message. They apply to all executions that
+    /// follow.
     shared: Arc<SharedSpec>,
     software: SoftwareDir,
     /// Buffer for reading from the link.
     buffer: Vec<u8>,
     /// Encoded results that are to be sent together.
     unsent_messages: Vec<u8>,
-    /// When to send `unsent_messages`, even if more runs are queued.
+    /// When to send `unsent_messages`, even if more executions are queued.
     flush_at: Option<Time>,
     /// The size of the slot's input copies, as last reported to the worker.
     reported_copies_bytes: u64,
@@ -195,15 +196,15 @@ impl<'a> SlotSupervisor<'a> {
 
     fn serve(&mut self) -> io::Result<()> {
         loop {
-            while let Some(run) = self.queue.pop_front() {
+            while let Some(execution) = self.queue.pop_front() {
                 // A result that is logged for crash recovery needs its outputs on disk. Outputs up
                 // to a size limit normally stay in memory, so set that limit to 0.
-                let is_logged = run.call.is_none() && self.result_log.is_open();
+                let is_logged = execution.call.is_none() && self.result_log.is_open();
                 self.store.begin_attempt(
-                    &run.small_inputs,
-                    if is_logged { 0 } else { run.small_output_bytes_max },
+                    &execution.small_inputs,
+                    if is_logged { 0 } else { execution.small_output_bytes_max },
                 );
-                let Some(finished) = self.execute(&run)? else {
+                let Some(finished) = self.execute(&execution)? else {
                     return Ok(());
                 };
                 let outputs = self.store.end_attempt();
@@ -213,8 +214,8 @@ impl<'a> SlotSupervisor<'a> {
                 self.disarm_if_childless()?;
                 // Do not log function calls. Recovery identifies results by command line, and all
                 // calls share the server's command line.
-                if run.call.is_none() {
-                    self.result_log.add(run.program(), &finished);
+                if execution.call.is_none() {
+                    self.result_log.add(execution.program(), &finished);
                 }
                 self.report_copies();
                 self.queue_result(finished)?;
@@ -252,39 +253,41 @@ impl<'a> SlotSupervisor<'a> {
         self.read_messages(None)
     }
 
-    /// Executes `run` from staging to cleanup. Returns `None` if the worker has closed the link
-    /// meanwhile.
-    fn execute(&mut self, run: &RunSpec) -> io::Result<Option<FinishedRun>> {
-        if self.function_server.as_ref().is_some_and(|server| !server.can_handle(run)) {
-            // Kill the function server before it can access this run's files.
+    /// Executes `execution` from staging to cleanup. Returns `None` if the worker has closed the
+    /// link meanwhile.
+    fn execute(&mut self, execution: &ExecutionSpec) -> io::Result<Option<FinishedExecution>> {
+        if self.function_server.as_ref().is_some_and(|server| !server.can_handle(execution)) {
+            // Kill the function server before it can access this execution's files.
             self.kill_survivors(None)?;
         }
-        self.assign_cpus(&run.shared)?;
-        let kernel_limits_memory = self.cgroup.limit_memory(run.memory_bytes_max);
-        if let Some(in_place) = &run.in_place {
-            return self.execute_in_place(run, in_place, kernel_limits_memory);
+        self.assign_cpus(&execution.shared)?;
+        let kernel_limits_memory = self.cgroup.limit_memory(execution.memory_bytes_max);
+        if let Some(in_place) = &execution.in_place {
+            return self.execute_in_place(execution, in_place, kernel_limits_memory);
         }
         let staged_ms = wall_ms();
-        let staging_result = self.sandbox.stage_inputs(&self.store, run, self.umask);
-        let quota = DiskQuota::new(run, &self.sandbox, self.clock.now());
+        let staging_result = self.sandbox.stage_inputs(&self.store, execution, self.umask);
+        let quota = DiskQuota::new(execution, &self.sandbox, self.clock.now());
         let mut periodic_work = PeriodicWork::Quota(quota);
         let software = match staging_result {
-            Ok(()) => self.prepare_software(run)?,
+            Ok(()) => self.prepare_software(execution)?,
             Err(reason) => Err(reason),
         };
         // An idle supervisor dies with the fork server. Arming the guard lets the supervisor
         // survive long enough to kill its task. Until now, there was no task to kill.
         self.guard.arm()?;
         let start_result = software.and_then(|software| {
-            let checkpoint_before = self.begin_checkpointed_attempt(run, self.sandbox.dir())?;
+            let checkpoint_before =
+                self.begin_checkpointed_attempt(execution, self.sandbox.dir())?;
             let start_time = self.clock.now();
-            let pid = self.start_program(run, software.as_ref())?;
+            let pid = self.start_program(execution, software.as_ref())?;
             Ok((pid, start_time, checkpoint_before))
         });
         let mut finished = match start_result {
             Ok((pid, start_time, checkpoint_before)) => {
-                let mut program = self.track_program(run, pid, start_time, kernel_limits_memory);
-                match self.wait_for_end(run, &mut program, &mut periodic_work)? {
+                let mut program =
+                    self.track_program(execution, pid, start_time, kernel_limits_memory);
+                match self.wait_for_end(execution, &mut program, &mut periodic_work)? {
                     LinkState::Open => {
                         self.sandbox.restore_slot_mode()?;
                         // Check the disk quota once more, because the task may have exceeded it
@@ -298,27 +301,28 @@ impl<'a> SlotSupervisor<'a> {
                         let corrupted_inputs =
                             self.sandbox.find_corrupted_inputs(&self.store, staged_ms);
                         let checkpoint_action = self.choose_checkpoint_action(
-                            run,
+                            execution,
                             &program,
                             checkpoint_before.as_ref(),
                             self.sandbox.dir(),
                         )?;
-                        let mut finished = self.build_result(run, program, checkpoint_action)?;
+                        let mut finished =
+                            self.build_result(execution, program, checkpoint_action)?;
                         if let PeriodicWork::Quota(quota) = &mut periodic_work {
                             self.add_disk_usage(quota, &mut finished)?;
                         }
                         // Copy a failed task's sandbox now, before `clean_up` empties it.
                         if finished.has_failed() {
-                            keep_sandbox(self.kept_dir, run, self.sandbox.dir());
+                            keep_sandbox(self.kept_dir, execution, self.sandbox.dir());
                         }
-                        FinishedRun { corrupted_inputs, ..finished }
+                        FinishedExecution { corrupted_inputs, ..finished }
                     }
                     LinkState::Closed => return Ok(None),
                 }
             }
             Err(reason) => {
                 self.streams.clear()?;
-                FinishedRun::not_started(run.run_id, reason)
+                FinishedExecution::not_started(execution.execution_id, reason)
             }
         };
         self.clean_up(&mut finished)?;
@@ -329,7 +333,7 @@ impl<'a> SlotSupervisor<'a> {
     fn add_disk_usage(
         &mut self,
         quota: &mut DiskQuota,
-        finished: &mut FinishedRun,
+        finished: &mut FinishedExecution,
     ) -> io::Result<()> {
         if finished.reason == ExitReason::NoSpace {
             // Measure the sandbox once more, only to update `quota.peak_bytes`.
@@ -343,8 +347,8 @@ impl<'a> SlotSupervisor<'a> {
         Ok(())
     }
 
-    /// Makes the sandbox ready for the next run.
-    fn clean_up(&mut self, finished: &mut FinishedRun) -> io::Result<()> {
+    /// Makes the sandbox ready for the next execution.
+    fn clean_up(&mut self, finished: &mut FinishedExecution) -> io::Result<()> {
         if self.function_server.is_some() && self.streams.is_replaced() {
             // Kill the function server, because it would keep writing to a stream file that is no
             // longer read.
@@ -383,29 +387,29 @@ impl<'a> SlotSupervisor<'a> {
     /// program may run for a while before this process gets the CPU again.
     fn track_program(
         &self,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         pid: Pid,
         start_time: Time,
         kernel_limits_memory: bool,
     ) -> RunningProgram {
         self.guard.register_program(pid);
         // A function server is not told about cancelled calls, so a grace period is useless.
-        let grace = match run.call {
+        let grace = match execution.call {
             Some(_) => Span::ZERO,
-            None => run.grace,
+            None => execution.grace,
         };
         let mut program = RunningProgram::new(pid.as_raw_pid(), self.clock, grace);
         program.started = start_time;
         program.usage_watch =
-            UsageWatch::new(run.memory_bytes_max, kernel_limits_memory, program.started);
+            UsageWatch::new(execution.memory_bytes_max, kernel_limits_memory, program.started);
         program
     }
 
-    /// Starts the run's program. For a function call, sends the call to the function server,
+    /// Starts the execution's program. For a function call, sends the call to the function server,
     /// starting the server if necessary.
     fn start_program(
         &mut self,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         software: Option<&Software>,
     ) -> Result<Pid, ExitReason> {
         let path = self.sandbox.path();
@@ -415,12 +419,12 @@ impl<'a> SlotSupervisor<'a> {
             sandbox: Some((&path, self.temp_path)),
             software,
         };
-        let Some(call) = &run.call else {
-            return self.starter.start(run, &context);
+        let Some(call) = &execution.call else {
+            return self.starter.start(execution, &context);
         };
         let mut server = match self.function_server.take() {
             Some(server) => server,
-            None => FunctionServer::start(&mut self.starter, run, &context)?,
+            None => FunctionServer::start(&mut self.starter, execution, &context)?,
         };
         server.send_call(call);
         Ok(self.function_server.insert(server).pid())
@@ -470,10 +474,10 @@ impl<'a> SlotSupervisor<'a> {
     /// Collects streams and outputs into the result. All of the task's processes must be dead.
     fn build_result(
         &mut self,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         program: RunningProgram,
         checkpoint_action: CheckpointAction,
-    ) -> io::Result<FinishedRun> {
+    ) -> io::Result<FinishedExecution> {
         let (code, exit_time) =
             program.exit.unwrap_or((Err(Signal::KILL.as_raw()), self.clock.now()));
         let oom_reason = program.usage_watch.exceeded_memory(&self.cgroup);
@@ -483,7 +487,7 @@ impl<'a> SlotSupervisor<'a> {
             (None, Ok(code)) => ExitReason::Exited(code),
             (None, Err(signal)) => ExitReason::Signalled(signal),
         };
-        let mut finished = FinishedRun::not_started(run.run_id, reason);
+        let mut finished = FinishedExecution::not_started(execution.execution_id, reason);
         if matches!(
             finished.reason,
             ExitReason::Exited(_)
@@ -496,7 +500,7 @@ impl<'a> SlotSupervisor<'a> {
             // writes. The task is then retried elsewhere (guarantee W4).
             finished.reason = ExitReason::NoSpace;
             finished.disk_bytes = self.streams.bytes()?;
-            if finished.disk_bytes > run.tail_bytes_max as u64 {
+            if finished.disk_bytes > execution.tail_bytes_max as u64 {
                 // Discard the streams. No result would refer to them in the store, so they would
                 // leak.
                 self.streams.clear()?;
@@ -515,9 +519,9 @@ impl<'a> SlotSupervisor<'a> {
             finished.rss_bytes_max = finished.rss_bytes_max.max(measured);
         }
         [finished.read_bytes, finished.written_bytes] = self.io_counter.take();
-        match self.streams.collect(&self.store, run)? {
+        match self.streams.collect(&self.store, execution)? {
             Ok((stdout, stderr)) => {
-                if is_truncated(&stdout, run) || is_truncated(&stderr, run) {
+                if is_truncated(&stdout, execution) || is_truncated(&stderr, execution) {
                     finished.reason = ExitReason::TooMuchOutput;
                 }
                 (finished.stdout, finished.stderr) = (stdout, stderr);
@@ -534,26 +538,26 @@ impl<'a> SlotSupervisor<'a> {
                 | ExitReason::Stopped
                 | ExitReason::Exhausted { .. }
         );
-        let mut checkpoint_files = self.prepare_snapshot(run, checkpoint_action);
+        let mut checkpoint_files = self.prepare_snapshot(execution, checkpoint_action);
         if checkpoint_action == CheckpointAction::CutShort {
             // The program did not finish saving its state, so the files may be incomplete.
-            self.sandbox.roll_back_checkpoint_files(&self.store, run);
+            self.sandbox.roll_back_checkpoint_files(&self.store, execution);
         }
-        if may_have_outputs && run.in_place.is_none() {
-            self.collect_outputs(run, &mut finished, &mut checkpoint_files)?;
+        if may_have_outputs && execution.in_place.is_none() {
+            self.collect_outputs(execution, &mut finished, &mut checkpoint_files)?;
         }
         if checkpoint_files.is_some()
             || matches!(checkpoint_action, CheckpointAction::Nothing | CheckpointAction::CutShort)
         {
-            self.add_interruption(run, &mut finished, checkpoint_files.as_ref());
+            self.add_interruption(execution, &mut finished, checkpoint_files.as_ref());
         }
         Ok(finished)
     }
 
     fn collect_outputs(
         &self,
-        run: &RunSpec,
-        finished: &mut FinishedRun,
+        execution: &ExecutionSpec,
+        finished: &mut FinishedExecution,
         checkpoint_files: &mut Option<SavedFiles>,
     ) -> io::Result<()> {
         let slot = self.sandbox.slot()?;
@@ -565,7 +569,7 @@ impl<'a> SlotSupervisor<'a> {
             staged: &self.sandbox.staged,
             umask: self.umask,
         };
-        match collect_outputs::collect(sources, run, &finished.reason, checkpoint_files) {
+        match collect_outputs::collect(sources, execution, &finished.reason, checkpoint_files) {
             Ok(collected) => {
                 finished.outputs = collected.outputs;
                 finished.dropped_files = collected.dropped;
@@ -577,7 +581,7 @@ impl<'a> SlotSupervisor<'a> {
     }
 
     /// Reads from the link, blocking if it has no data, and handles the worker's messages.
-    /// `running` is the ID and program of the current run, if any.
+    /// `running` is the ID and program of the current execution, if any.
     fn read_messages(
         &mut self,
         mut running: Option<(u64, &mut RunningProgram)>,
@@ -594,41 +598,50 @@ impl<'a> SlotSupervisor<'a> {
         while let Some(message) = self.decoder.next_message().map_err(io::Error::other)? {
             match (message, &mut running) {
                 (ToSupervisor::Shared(shared), _) => self.shared = shared,
-                (ToSupervisor::Run(mut run), _) => {
-                    run.shared = Arc::clone(&self.shared);
-                    self.queue.push_back(run);
-                    if self.queue.len() > RUNS_QUEUED_MAX {
+                (ToSupervisor::Execute(mut execution), _) => {
+                    execution.shared = Arc::clone(&self.shared);
+                    self.queue.push_back(execution);
+                    if self.queue.len() > EXECUTIONS_QUEUED_MAX {
                         return Err(io::Error::other(
                             "the worker sent more runs than the slot's queue holds",
                         ));
                     }
                 }
-                (ToSupervisor::Cancel { run_id, grace_max }, Some((current, program)))
-                    if run_id == *current =>
+                (ToSupervisor::Cancel { execution_id, grace_max }, Some((current, program)))
+                    if execution_id == *current =>
                 {
                     program.stop(ExitReason::Cancelled, program.grace.min(grace_max));
                 }
-                (ToSupervisor::Stop { run_id }, Some((current, program))) if run_id == *current => {
+                (ToSupervisor::Stop { execution_id }, Some((current, program)))
+                    if execution_id == *current =>
+                {
                     program.stop(ExitReason::Stopped, program.grace);
                 }
-                (ToSupervisor::Cancel { run_id, .. } | ToSupervisor::Stop { run_id }, _) => {
-                    self.remove_queued(run_id, ExitReason::Cancelled)?
-                }
-                (ToSupervisor::Extend { run_id, wall_max }, Some((current, program)))
-                    if run_id == *current =>
+                (
+                    ToSupervisor::Cancel { execution_id, .. } | ToSupervisor::Stop { execution_id },
+                    _,
+                ) => self.remove_queued(execution_id, ExitReason::Cancelled)?,
+                (ToSupervisor::Extend { execution_id, wall_max }, Some((current, program)))
+                    if execution_id == *current =>
                 {
                     // Keep the longer limit. `None` means unlimited, so it always wins.
                     program.extended_limit =
                         program.extended_limit.zip(wall_max).map(|(old, new)| old.max(new));
                 }
-                (ToSupervisor::Extend { run_id, wall_max }, _) => {
-                    for run in self.queue.iter_mut().filter(|run| run.run_id == run_id) {
-                        run.wall_max = run.wall_max.zip(wall_max).map(|(old, new)| old.max(new));
+                (ToSupervisor::Extend { execution_id, wall_max }, _) => {
+                    for execution in self
+                        .queue
+                        .iter_mut()
+                        .filter(|execution| execution.execution_id == execution_id)
+                    {
+                        execution.wall_max =
+                            execution.wall_max.zip(wall_max).map(|(old, new)| old.max(new));
                     }
                 }
-                (ToSupervisor::Recall { run_id }, _) => {
-                    // Only a queued run is recalled. One that has started meanwhile continues.
-                    self.remove_queued(run_id, ExitReason::Recalled)?
+                (ToSupervisor::Recall { execution_id }, _) => {
+                    // Only a queued execution is recalled. One that has started meanwhile
+                    // continues.
+                    self.remove_queued(execution_id, ExitReason::Recalled)?
                 }
                 (ToSupervisor::DropIdleCopies, _) => {
                     self.store.record_if_disk_full();
@@ -641,13 +654,17 @@ impl<'a> SlotSupervisor<'a> {
         Ok(LinkState::Open)
     }
 
-    fn remove_queued(&mut self, run_id: u64, reason: ExitReason) -> io::Result<()> {
-        let Some(index) = self.queue.iter().position(|queued| queued.run_id == run_id) else {
-            // The run has started; its result has been or will be sent.
+    fn remove_queued(&mut self, execution_id: u64, reason: ExitReason) -> io::Result<()> {
+        let Some(index) = self.queue.iter().position(|queued| queued.execution_id == execution_id)
+        else {
+            // The execution has started; its result has been or will be sent.
             return Ok(());
         };
         self.queue.remove(index);
-        self.send(&FromSupervisor::Finished(Box::new(FinishedRun::not_started(run_id, reason))))
+        self.send(&FromSupervisor::Finished(Box::new(FinishedExecution::not_started(
+            execution_id,
+            reason,
+        ))))
     }
 
     /// Queues a report of the size of the slot's cached input copies, if it has changed by at least
@@ -662,7 +679,7 @@ impl<'a> SlotSupervisor<'a> {
 
     /// Queues a result. Results are batched for up to [`LINGER`], because every write wakes the
     /// worker.
-    fn queue_result(&mut self, finished: FinishedRun) -> io::Result<()> {
+    fn queue_result(&mut self, finished: FinishedExecution) -> io::Result<()> {
         encode(&FromSupervisor::Finished(Box::new(finished)), &mut self.unsent_messages);
         let now = self.clock.now();
         let due = *self.flush_at.get_or_insert(now + LINGER);
@@ -691,5 +708,5 @@ const SERVER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The `oom_score_adj` of tasks. The OOM killer treats them as using an extra half of all memory.
 const OOM_SCORE: &str = "500";
 
-/// The size of the link's read buffer, enough for about a hundred small runs.
+/// The size of the link's read buffer, enough for about a hundred small executions.
 const READ_BYTES: usize = 16 << 10;

@@ -1,7 +1,7 @@
 //! Reuses large input directories (trees), so that they need not be unpacked for every task.
 //!
-//! A worker's slot keeps its own copy of each tree. The copy is moved into the sandbox for a run,
-//! and moved out afterwards.
+//! A worker's slot keeps its own copy of each tree. The copy is moved into the sandbox for an
+//! execution, and moved out afterwards.
 //!
 //! A task may modify the copy. Before each reuse, every entry is therefore compared with its
 //! *stamp*: the file metadata recorded when it was unpacked. A task cannot hide a modification,
@@ -19,7 +19,7 @@ use rustix::fs::{AtFlags, Mode};
 use rustix::io::Errno;
 
 use super::input_tree::{InputTree, LargeFiles};
-use super::message::{ExitReason, RunSpec};
+use super::message::{ExecutionSpec, ExitReason};
 use super::place_inputs::{create_parents, staging_failure};
 use super::sandbox::{free_bytes, open_directory};
 use super::staged_files::{FileStamp, StagedFiles};
@@ -30,7 +30,7 @@ pub(super) const SLOT_TREES_DIR: &CStr = c"trees";
 /// The trees of one slot.
 #[derive(Default)]
 pub(super) struct SlotTrees {
-    /// The trees that wait in `SLOT_TREES_DIR` for a later run, most recently used last.
+    /// The trees that wait in `SLOT_TREES_DIR` for a later execution, most recently used last.
     idle: Vec<SlotTree>,
     /// The trees in the sandbox.
     placed: Vec<SlotTree>,
@@ -72,7 +72,7 @@ impl SlotTrees {
     pub fn place(
         &mut self,
         store: &ContentStore,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         tree: &InputTree<'_>,
         dirs: TreeDirectories<'_>,
         staged: &mut StagedFiles,
@@ -86,7 +86,7 @@ impl SlotTrees {
         };
         let slot_tree = match reused_tree {
             Some(reused_tree) => reused_tree,
-            None => self.build(store, run, tree, dirs)?,
+            None => self.build(store, execution, tree, dirs)?,
         };
         for TreeEntry { name, stamp } in &slot_tree.entries {
             staged.insert(name, stamp.clone());
@@ -98,7 +98,7 @@ impl SlotTrees {
     fn build(
         &mut self,
         store: &ContentStore,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         tree: &InputTree<'_>,
         dirs: TreeDirectories<'_>,
     ) -> Result<SlotTree, ExitReason> {
@@ -107,7 +107,7 @@ impl SlotTrees {
         if free_bytes(dirs.slot).map_err(to_exit_reason)? < tree.bytes().saturating_mul(2) {
             self.drop_idle(dirs.slot).map_err(to_exit_reason)?;
         }
-        let names = tree.build(store, run, dirs.work, tree.name, LargeFiles::Copied)?;
+        let names = tree.build(store, execution, dirs.work, tree.name, LargeFiles::Copied)?;
         // Add each entry's parent directories, because an archive may not list them.
         let parents = names.iter().flat_map(|name| parents_within(name, tree.name));
         let mut descendants = BTreeSet::from_iter(parents);
@@ -154,7 +154,7 @@ impl SlotTrees {
         Ok(())
     }
 
-    /// Removes the trees that the current run does not use.
+    /// Removes the trees that the current execution does not use.
     pub fn drop_idle(&mut self, slot: BorrowedFd<'_>) -> io::Result<()> {
         self.idle.clear();
         remove_tree::remove_at(slot, SLOT_TREES_DIR)

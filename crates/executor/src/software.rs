@@ -38,7 +38,7 @@ use rustix::io::Errno;
 use rustix::process::Pid;
 
 use super::file_access::{Access, FileAccess, Restriction};
-use super::message::{ExitReason, RunSpec};
+use super::message::{ExecutionSpec, ExitReason};
 use super::place_inputs::{staging_failure, unpacking_failure};
 use super::unpack::Unpacker;
 
@@ -47,11 +47,11 @@ use super::unpack::Unpacker;
 pub(super) struct SoftwareDir {
     path: PathBuf,
     slot: u32,
-    /// The software that the last run used.
+    /// The software that the last execution used.
     current: Option<SoftwareInUse>,
 }
 
-/// Software that a slot has prepared and keeps for its next run.
+/// Software that a slot has prepared and keeps for its next execution.
 #[derive(Debug)]
 struct SoftwareInUse {
     digest: Digest,
@@ -287,7 +287,8 @@ fn unpack_into(
     let directory = File::open(environment_dir).map_err(|error| to_exit_reason(&error))?;
     let contents = store.open_object(digest).map_err(|error| to_exit_reason(&error))?;
     let current_dir = RelPath::new(HERE).map_err(|error| to_exit_reason(&error))?;
-    let unlimited_spec = RunSpec { files_max: u64::MAX, ..RunSpec::new(0, Argv::default()) };
+    let unlimited_spec =
+        ExecutionSpec { files_max: u64::MAX, ..ExecutionSpec::new(0, Argv::default()) };
     let unpacker = Unpacker::new(directory.as_fd(), &current_dir, &unlimited_spec);
     let unpacked = unpacker.unpack(contents, digest);
     let unpacked = unpacked.map_err(|error| unpacking_failure(store, input, error))?;
@@ -314,14 +315,14 @@ fn open_lock(environment_dir: &Path, extension: &str) -> io::Result<File> {
 /// So the user's variables are repeated under the names that Apptainer always applies. Apptainer
 /// itself runs with the worker's search paths.
 pub(super) fn image_environment(
-    run: &RunSpec,
+    execution: &ExecutionSpec,
     variables: &[(&str, &str)],
 ) -> Vec<(String, String)> {
     let mut environment = BTreeMap::from_iter(
         variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())),
     );
-    for (name, value) in run.user_variables() {
-        let worker_variable = run.variables().filter(|(other, _)| other == name).last();
+    for (name, value) in execution.user_variables() {
+        let worker_variable = execution.variables().filter(|(other, _)| other == name).last();
         let worker_value = worker_variable.map(|(_, value)| value.clone());
         if ["PATH", "LD_LIBRARY_PATH", "HOME"].contains(&name.as_str()) {
             environment.remove(name);

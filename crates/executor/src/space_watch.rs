@@ -8,7 +8,7 @@
 use muster_proto::space::DiskSpace;
 use muster_proto::{Span, Time};
 
-/// The free-space measurements taken during the current run.
+/// The free-space measurements taken during the current execution.
 #[derive(Debug, Default)]
 pub(super) struct SpaceWatch {
     /// When the next measurement is due.
@@ -16,7 +16,7 @@ pub(super) struct SpaceWatch {
     last_sample: Option<DiskSpace>,
     /// The decrease in free space between the last two measurements.
     last_decrease_bytes: u64,
-    /// The highest free space measured during this run.
+    /// The highest free space measured during this execution.
     free_bytes_max: u64,
     /// Whether free space has become low (`DiskSpace::is_short`), or fallen below half of
     /// `free_bytes_max`.
@@ -24,8 +24,8 @@ pub(super) struct SpaceWatch {
 }
 
 impl SpaceWatch {
-    /// Discards the measurements of the previous run, whose sandbox has been emptied.
-    pub fn begin_run(&mut self) {
+    /// Discards the measurements of the previous execution, whose sandbox has been emptied.
+    pub fn begin_execution(&mut self) {
         *self = SpaceWatch { next_check: self.next_check, ..SpaceWatch::default() };
     }
 
@@ -42,8 +42,8 @@ impl SpaceWatch {
         self.has_shrunk
     }
 
-    /// Estimates how many bytes the run wrote, assuming that it filled the disk: all the space that
-    /// was free before. Returns 0 unless `has_shrunk` is set.
+    /// Estimates how many bytes the execution wrote, assuming that it filled the disk: all the
+    /// space that was free before. Returns 0 unless `has_shrunk` is set.
     pub fn filled_bytes(&self) -> u64 {
         if self.has_shrunk { self.free_bytes_max } else { 0 }
     }

@@ -8,8 +8,8 @@ use muster_proto::RelPath;
 use rustix::fs::{AtFlags, FileType, Stat};
 use rustix::io::Errno;
 
-/// The files that were placed (staged) in the sandbox for a run, keyed by path relative to the
-/// working directory.
+/// The files that were placed (staged) in the sandbox for an execution, keyed by path relative to
+/// the working directory.
 #[derive(Debug, Default)]
 pub(super) struct StagedFiles {
     inputs: HashMap<Vec<u8>, FileStamp>,
@@ -17,7 +17,7 @@ pub(super) struct StagedFiles {
     /// changes after staging.
     restored: HashSet<Vec<u8>>,
     /// Input directories provided by an overlay mount. Their entries are looked up on demand, so
-    /// that they need not be recorded for each run.
+    /// that they need not be recorded for each execution.
     trees: Vec<LowerTree>,
 }
 

@@ -16,7 +16,7 @@ use rustix::process::Pid;
 
 use super::file_access::{self, Restriction, path_of};
 use super::line_shell::{BashLocation, move_long_command_to_file, use_bash};
-use super::message::{Confinement, ExitReason, RunSpec};
+use super::message::{Confinement, ExecutionSpec, ExitReason};
 use super::software::{Software, image_environment};
 use super::sys::{self, ProcessSettings};
 
@@ -40,8 +40,8 @@ pub(super) struct ProgramContext<'a> {
     /// The program's working directory.
     pub dir: BorrowedFd<'a>,
     pub umask: Mode,
-    /// The paths of the sandbox and of the temporary directory. `None` for a run in the user's own
-    /// directory.
+    /// The paths of the sandbox and of the temporary directory. `None` for an execution in the
+    /// user's own directory.
     pub sandbox: Option<(&'a str, &'a str)>,
     /// The packed environment or container image in which the program runs.
     pub software: Option<&'a Software>,
@@ -65,28 +65,28 @@ impl ProgramStarter {
         }
     }
 
-    /// Starts the run's program in a new process group. The program inherits no descriptors except
-    /// the standard streams.
+    /// Starts the execution's program in a new process group. The program inherits no descriptors
+    /// except the standard streams.
     pub fn start(
         &mut self,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         context: &ProgramContext<'_>,
     ) -> Result<Pid, ExitReason> {
-        let mut muster_dirs = self.private_directory_variables(run);
-        let limit_file = self.publish_time_limit(run, run.wall_max);
+        let mut muster_dirs = self.private_directory_variables(execution);
+        let limit_file = self.publish_time_limit(execution, execution.wall_max);
         muster_dirs.extend(limit_file.map(|path| (TIME_LIMIT_FILE, path.display().to_string())));
-        let mut environment = merge_environment(run, context.sandbox, &muster_dirs);
+        let mut environment = merge_environment(execution, context.sandbox, &muster_dirs);
         let for_image;
         if let Some(Software::Image(_)) = context.software {
-            for_image = image_environment(run, &environment);
+            for_image = image_environment(execution, &environment);
             environment = for_image.iter().map(|(name, value)| (&**name, &**value)).collect();
         }
-        let mut args = self.expand_arguments(run);
+        let mut args = self.expand_arguments(execution);
         // Put an overlong shell command in the temporary directory, which is also visible inside
         // container images.
         move_long_command_to_file(&mut args, &self.slot_dir.join("tmp"))
             .map_err(|error| start_failure(&error))?;
-        self.has_started_bash = run.shared.prefers_bash
+        self.has_started_bash = execution.shared.prefers_bash
             && find_bash(&environment, context).is_some_and(|bash| use_bash(&mut args, bash));
         let name = args.first().ok_or(ExitReason::NotFound)?;
         let program = match context.software {
@@ -105,8 +105,8 @@ impl ProgramStarter {
         for (name, value) in &environment {
             variables.push(&[&os_text::decode(name), b"=", &os_text::decode(value)])?;
         }
-        let restriction = self.restriction(run, context)?;
-        let streams = open_streams(context.dir, &run.streams)?;
+        let restriction = self.restriction(execution, context)?;
+        let streams = open_streams(context.dir, &execution.streams)?;
         for (stream, access) in streams.iter().zip([
             file_access::Access::Read,
             file_access::Access::Write,
@@ -121,10 +121,11 @@ impl ProgramStarter {
         // Skip the separate signal ruleset if the file restriction already covers signals, because
         // a second Landlock ruleset would forbid moving files between directories.
         let restricts_signals = restriction.as_ref().is_some_and(Restriction::scopes_signals);
-        let rlimits = run.in_place.as_ref().map(|run| run.place.limits.as_slice());
+        let rlimits =
+            execution.in_place.as_ref().map(|execution| execution.place.limits.as_slice());
         let settings = ProcessSettings {
-            // Only an unrestricted run in the user's directory has to change directory here. A
-            // sandbox is already the current directory, and a `Restriction` changes directory
+            // Only an unrestricted execution in the user's directory has to change directory here.
+            // A sandbox is already the current directory, and a `Restriction` changes directory
             // itself when it is applied.
             dir: (context.sandbox.is_none() && restriction.is_none()).then_some(context.dir),
             restriction: restriction.as_ref(),
@@ -157,8 +158,12 @@ impl ProgramStarter {
 
     /// For a job of Muster's `sbatch`, writes the time limit in seconds to a file, which is empty if
     /// there is no limit. The job's wrapper reads it for `--signal`. Returns the file's path.
-    pub fn publish_time_limit(&self, run: &RunSpec, limit: Option<Span>) -> Option<PathBuf> {
-        run.user_variables().find(|(name, _)| name == BATCH_JOB)?;
+    pub fn publish_time_limit(
+        &self,
+        execution: &ExecutionSpec,
+        limit: Option<Span>,
+    ) -> Option<PathBuf> {
+        execution.user_variables().find(|(name, _)| name == BATCH_JOB)?;
         let path = self.slot_dir.join("time-limit");
         let new_path = self.slot_dir.join("time-limit.new");
         let seconds = limit.map(|limit| (limit.0 / 1_000_000).to_string()).unwrap_or_default();
@@ -166,10 +171,10 @@ impl ProgramStarter {
         Some(path)
     }
 
-    /// Returns the run's command line, with the placeholder `SLOT_MARK` replaced by this slot's
-    /// number.
-    fn expand_arguments<'a>(&self, run: &'a RunSpec) -> Vec<Cow<'a, [u8]>> {
-        let args = run.program().iter().map(|arg| {
+    /// Returns the execution's command line, with the placeholder `SLOT_MARK` replaced by this
+    /// slot's number.
+    fn expand_arguments<'a>(&self, execution: &'a ExecutionSpec) -> Vec<Cow<'a, [u8]>> {
+        let args = execution.program().iter().map(|arg| {
             if arg.contains(SLOT_MARK) {
                 Cow::Owned(os_text::decode(&arg.replace(SLOT_MARK, &self.slot_number)).into_owned())
             } else {
@@ -182,14 +187,18 @@ impl ProgramStarter {
     /// Returns `MUSTER_KEYS` and `MUSTER_STATE` for a task with restricted file access. The task
     /// may itself run `muster`, but cannot see the user's real directories. The variables therefore
     /// point into the slot's temporary directory.
-    fn private_directory_variables(&self, run: &RunSpec) -> Vec<(&'static str, String)> {
+    fn private_directory_variables(
+        &self,
+        execution: &ExecutionSpec,
+    ) -> Vec<(&'static str, String)> {
         let names = [("MUSTER_KEYS", "muster-keys"), ("MUSTER_STATE", "muster-state")];
         let is_set_by_user = |name: &str| {
-            run.in_place.is_none() && run.user_variables().any(|(user_name, _)| user_name == name)
+            execution.in_place.is_none()
+                && execution.user_variables().any(|(user_name, _)| user_name == name)
         };
         let needed = names
             .into_iter()
-            .filter(|(name, _)| run.shared.file_access.is_some() && !is_set_by_user(name));
+            .filter(|(name, _)| execution.shared.file_access.is_some() && !is_set_by_user(name));
         let dir = |dir_name| self.slot_dir.join("tmp").join(dir_name).display().to_string();
         needed.map(|(name, dir_name)| (name, dir(dir_name))).collect()
     }
@@ -197,10 +206,10 @@ impl ProgramStarter {
     /// Builds the program's file access restriction, if it has one.
     fn restriction(
         &self,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         context: &ProgramContext<'_>,
     ) -> Result<Option<Restriction>, ExitReason> {
-        let Some(rules) = &run.shared.file_access else {
+        let Some(rules) = &execution.shared.file_access else {
             return Ok(None);
         };
         let software = match context.software {
@@ -289,7 +298,7 @@ fn read_file_offset(path: &str) -> Option<u64> {
 /// Merges a task's environment from the worker's variables, the sandbox's paths, the user's
 /// variables and `muster_dirs`. Later sources take precedence.
 fn merge_environment<'a>(
-    run: &'a RunSpec,
+    execution: &'a ExecutionSpec,
     sandbox: Option<(&'a str, &'a str)>,
     muster_dirs: &'a [(&'static str, String)],
 ) -> Vec<(&'a str, &'a str)> {
@@ -298,9 +307,10 @@ fn merge_environment<'a>(
     });
     let sandbox_variables = sandbox_variables.iter().flatten().copied();
     let pair = |(name, value): &'a (String, String)| (name.as_str(), value.as_str());
-    let mut merged: Vec<(&str, &str)> = run.variables().map(pair).collect();
+    let mut merged: Vec<(&str, &str)> = execution.variables().map(pair).collect();
     let muster_dirs = muster_dirs.iter().map(|(name, dir)| (*name, dir.as_str()));
-    for (name, value) in sandbox_variables.chain(run.user_variables().map(pair)).chain(muster_dirs)
+    for (name, value) in
+        sandbox_variables.chain(execution.user_variables().map(pair)).chain(muster_dirs)
     {
         match merged.iter_mut().find(|(existing, _)| *existing == name) {
             Some((_, old_value)) => *old_value = value,

@@ -18,7 +18,7 @@ use muster_store::remove_tree;
 use rustix::fs::{AtFlags, Mode, OFlags, Stat};
 
 use super::collect_outputs;
-use super::message::{ExitReason, RunSpec};
+use super::message::{ExecutionSpec, ExitReason};
 use super::sandbox::free_bytes;
 use super::sys::{self, StandardStream};
 
@@ -66,7 +66,7 @@ impl Streams {
         Ok(())
     }
 
-    /// Empties both files after a run that did not start.
+    /// Empties both files after an execution that did not start.
     pub fn clear(&self) -> io::Result<()> {
         self.out.file.set_len(0)?;
         self.err.file.set_len(0).map(|()| self.err.preallocate())
@@ -90,10 +90,10 @@ impl Streams {
         self.out.file.sync_data().and(self.err.file.sync_data())
     }
 
-    /// Returns whether either stream exceeds the limit of `run`.
-    pub fn exceed_limit(&self, run: &RunSpec) -> io::Result<bool> {
+    /// Returns whether either stream exceeds the limit of `execution`.
+    pub fn exceed_limit(&self, execution: &ExecutionSpec) -> io::Result<bool> {
         let bytes = self.out.bytes()?.max(self.err.bytes()?);
-        is_too_long(bytes, run, self.out.file.as_fd())
+        is_too_long(bytes, execution, self.out.file.as_fd())
     }
 
     /// Returns whether the last [`Streams::collect`] replaced a file, so that further output from
@@ -107,13 +107,13 @@ impl Streams {
     pub fn collect(
         &mut self,
         store: &ContentStore,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
     ) -> io::Result<Result<(CapturedStream, CapturedStream), ExitReason>> {
-        let out = self.out.collect(store, self.slot.as_fd(), run)?;
+        let out = self.out.collect(store, self.slot.as_fd(), execution)?;
         if out.is_replaced {
             sys::redirect(StandardStream::Out, self.out.file.as_fd())?;
         }
-        let err = self.err.collect(store, self.slot.as_fd(), run)?;
+        let err = self.err.collect(store, self.slot.as_fd(), execution)?;
         if err.is_replaced {
             sys::redirect(StandardStream::Err, self.err.file.as_fd())?;
         }
@@ -147,19 +147,19 @@ struct CollectedStream {
 }
 
 /// Returns whether a collected stream exceeded its limit, so that only its tail was kept.
-pub(super) fn is_truncated(stream: &CapturedStream, run: &RunSpec) -> bool {
-    stream.bytes > run.stream_bytes_max
+pub(super) fn is_truncated(stream: &CapturedStream, execution: &ExecutionSpec) -> bool {
+    stream.bytes > execution.stream_bytes_max
         || stream.file.is_none() && stream.bytes > stream.tail.len() as u64
 }
 
-/// Returns whether a stream exceeds the run's own limit, or threatens to fill the disk that holds
-/// `fd`.
+/// Returns whether a stream exceeds the execution's own limit, or threatens to fill the disk that
+/// holds `fd`.
 ///
 /// A stream threatens the disk if it is larger than both the fixed threshold `STREAM_BYTES_MAX` and
-/// the remaining free space. This stops a task that prints endlessly, even if its run has a high
-/// limit.
-fn is_too_long(bytes: u64, run: &RunSpec, fd: BorrowedFd<'_>) -> io::Result<bool> {
-    Ok(bytes > run.stream_bytes_max || bytes > STREAM_BYTES_MAX && bytes > free_bytes(fd)?)
+/// the remaining free space. This stops a task that prints endlessly, even if its execution has a
+/// high limit.
+fn is_too_long(bytes: u64, execution: &ExecutionSpec, fd: BorrowedFd<'_>) -> io::Result<bool> {
+    Ok(bytes > execution.stream_bytes_max || bytes > STREAM_BYTES_MAX && bytes > free_bytes(fd)?)
 }
 
 impl StreamFile {
@@ -194,16 +194,16 @@ impl StreamFile {
         &mut self,
         store: &ContentStore,
         slot: BorrowedFd<'_>,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
     ) -> io::Result<CollectedStream> {
         let file_stat = rustix::fs::fstat(&self.file)?;
         let bytes = file_stat.st_size as u64;
         // Reset the flags, because the task shares this open file and may have changed them.
         rustix::fs::fcntl_setfl(&self.file, OFlags::APPEND)?;
-        let mut tail = vec![0; bytes.min(run.tail_bytes_max as u64) as usize];
+        let mut tail = vec![0; bytes.min(execution.tail_bytes_max as u64) as usize];
         let bytes_before_tail = bytes - tail.len() as u64;
         self.file.read_exact_at(&mut tail, bytes_before_tail)?;
-        let is_over_limit = is_too_long(bytes, run, slot)?;
+        let is_over_limit = is_too_long(bytes, execution, slot)?;
         let file = if bytes_before_tail == 0 || is_over_limit {
             // Do not store a stream that is over the limit. It may be a huge sparse file that takes
             // very long to read.

@@ -20,7 +20,7 @@ use muster_store::sparse::SparseWriter;
 use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::io::Errno;
 
-use super::message::RunSpec;
+use super::message::ExecutionSpec;
 use super::place_inputs::{create_directory, mask_default_mode};
 use super::sandbox::open_directory;
 use muster_store::content::mtime_only_timestamps;
@@ -87,7 +87,7 @@ pub(super) struct Unpacker<'a> {
 }
 
 impl<'a> Unpacker<'a> {
-    pub fn new(sandbox: BorrowedFd<'a>, name: &'a RelPath, run: &RunSpec) -> Self {
+    pub fn new(sandbox: BorrowedFd<'a>, name: &'a RelPath, execution: &ExecutionSpec) -> Self {
         Self {
             sandbox,
             name,
@@ -95,7 +95,7 @@ impl<'a> Unpacker<'a> {
             select: &Some,
             umask: Mode::empty(),
             file_count: 0,
-            files_max: run.files_max,
+            files_max: execution.files_max,
             cached_parent: None,
             unpacked: Unpacked::default(),
         }

@@ -37,14 +37,14 @@
 //!   spool.
 //! - A *pinned* file is protected from eviction. A *parked* lease waits for disk space without
 //!   requesting its inputs.
-//! - A *run* is one execution of an attempt on a worker.
+//! - An *execution* is one start of an attempt on a worker.
 //!
 //! # Where to change what
 //!
 //! - Accepting leases: `links/parents.rs` and `attempts/leases.rs`.
 //! - Which projects the site serves: `links/projects.rs`.
 //! - Reporting waiting tasks, so that a parent can recall them: `attempts/backlog.rs`.
-//! - Which attempt continues when a child reconnects: `attempts/long_runs.rs`.
+//! - Which attempt continues when a child reconnects: `attempts/long_attempts.rs`.
 //! - Tasks that are leased before their predecessors finish: `attempts/leases_ahead.rs`.
 //! - When the site starts its reserves: `reserves.rs`.
 //! - What is recorded when a task ends: `durable/spool.rs`. `durable/legacy.rs` reads the records
@@ -66,7 +66,7 @@ mod usage;
 mod views;
 
 pub use durable::event::{SpoolEvent, SpooledResult};
-pub use durable::reserves::{ReserveEvent, SavedRun};
+pub use durable::reserves::{ReserveEvent, SavedExecution};
 pub use durable::spool::Spool;
 pub use files::data_writes::WriteRequest;
 pub use files::site_data::{DataRequest, ForemanInput};

@@ -15,8 +15,8 @@
 //! This module keeps the entries, which are journalled in `durable::reserves`. `inputs` downloads
 //! their files in the background. `activation` turns the entries into ordinary leases when the link
 //! is lost, so the rest of the foreman need not know about reserves. `restarts` handles lost and
-//! interrupted runs, `successors` passes results along chains of entries, and `hand_over` tells a
-//! returning master what has happened.
+//! interrupted executions, `successors` passes results along chains of entries, and `hand_over`
+//! tells a returning master what has happened.
 
 mod activation;
 mod failure_limits;

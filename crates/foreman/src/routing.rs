@@ -13,7 +13,7 @@ use muster_proto::wire::{
 use muster_proto::{LinkId, Time};
 use muster_sched::ActivityTable;
 
-use crate::attempts::{job_ends, long_runs, placement, releases, stragglers};
+use crate::attempts::{job_ends, long_attempts, placement, releases, stragglers};
 use crate::budgets::BudgetTimer;
 use crate::files::{inputs, retention, site_data};
 use crate::links::site_rules::Access;
@@ -124,7 +124,7 @@ impl Foreman {
             Frame::Revise(revise) => releases::revise_attempts(leases, cache, links, link, &revise),
             Frame::UsageRows(frame) => self.accept_usage(link, frame.rows, out),
             Frame::Vacate(vacate) => {
-                long_runs::vacate_attempts(leases, cache, links, link, &vacate)
+                long_attempts::vacate_attempts(leases, cache, links, link, &vacate)
             }
             Frame::Speculate(frame) => {
                 stragglers::relay_speculation(leases, links, journal, policy, link, &frame, out)

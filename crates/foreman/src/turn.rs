@@ -103,7 +103,7 @@ impl Foreman {
         let awaited = self.awaited_inventories.as_ref();
         if !self.reserves.is_empty() {
             // Send cancellations first, because a restarted attempt may be assigned to the child at
-            // which its previous run is being cancelled.
+            // which its previous execution is being cancelled.
             links.outbox.flush_cancels(journal.gates(), out);
         }
         projects::evict_replaced_projects(now, leases, cache, links, journal, awaited, out);

@@ -14,7 +14,7 @@ use muster_history::signer::Signer;
 use muster_history::study::{History, MasterTasks, Standings, Study};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
-use muster_proto::submit::RowRun;
+use muster_proto::submit::RowRange;
 use muster_proto::task::TaskChanges;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use tokio::time::sleep;
@@ -104,7 +104,7 @@ pub async fn complete_last_submit(
 ) -> Result<(), CommandError> {
     if let Some(key) = last.key {
         let row_ranges = client.submit_by_key(key).await?.map(|submit| submit.runs);
-        let tasks = row_ranges.iter().flatten().map(RowRun::range).chain(last.ranges.drain(..));
+        let tasks = row_ranges.iter().flatten().map(RowRange::range).chain(last.ranges.drain(..));
         last.ranges = TaskSet::from_iter(tasks).ranges().collect();
     }
     Ok(())
@@ -131,7 +131,7 @@ pub async fn fetch_submits(
         // `record` is the first submit with tasks in `task..=last`. Do not ask again about its
         // tasks, or about the tasks before its first task.
         let first = record.runs.first().map_or(task, |run| run.first);
-        seen.extend(record.runs.iter().map(RowRun::range).chain([(task, first.max(task))]));
+        seen.extend(record.runs.iter().map(RowRange::range).chain([(task, first.max(task))]));
         submits.extend(RememberedSubmit::from_master(&signer, &record));
     }
     Ok(submits)

@@ -36,7 +36,7 @@ pub(crate) mod recall;
 pub(crate) mod recovery;
 pub(crate) mod reserves;
 pub(crate) mod results;
-pub(crate) mod returned_runs;
+pub(crate) mod returned_attempts;
 pub(crate) mod second_tries;
 pub(crate) mod starts;
 pub(crate) mod stopping;

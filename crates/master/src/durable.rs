@@ -25,7 +25,7 @@ pub(crate) mod legacy;
 pub(crate) mod lineage;
 pub(crate) mod needed_files;
 pub(crate) mod open_destinations;
-pub(crate) mod predecessor_runs;
+pub(crate) mod predecessor_results;
 pub(crate) mod progress;
 pub(crate) mod recomputed;
 pub(crate) mod reserves;

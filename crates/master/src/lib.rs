@@ -52,12 +52,12 @@
 //! - Lost and interrupted attempts: `attempts/losses.rs` and `attempts/checkpoints.rs`.
 //! - Automatic retries with more resources: `attempts/second_tries.rs`. For tasks that outlast
 //!   their batch jobs, see `attempts/job_ends.rs`.
-//! - Which attempt continues when a site reconnects: `attempts/returned_runs.rs`.
+//! - Which attempt continues when a site reconnects: `attempts/returned_attempts.rs`.
 //! - Dependencies between tasks: `chains/dependents.rs`, `chains/made_inputs.rs`,
 //!   `files/output_cache.rs` and `files/intermediate_outputs.rs`.
 //! - Chains that a site runs without the master: `chains/leases_ahead.rs`,
-//!   `attempts/successor_attempts.rs`, `attempts/ahead_table.rs` and `durable/predecessor_runs.rs`.
-//!   See `docs/decisions/0016-leases-ahead.md`.
+//!   `attempts/successor_attempts.rs`, `attempts/ahead_table.rs` and
+//!   `durable/predecessor_results.rs`. See `docs/decisions/0016-leases-ahead.md`.
 //! - Waiting tasks that a site may start without the master: `attempts/reserves.rs`.
 //! - Outputs in a site's storage: `attempts/data_writes.rs`.
 //! - Deleting files: `files/deletion.rs`, `files/file_collector.rs` and `files/full_disk.rs`.
@@ -101,7 +101,7 @@ pub use durable::identity::{NewIncarnation, StartHistory};
 pub use durable::key_table::KeyEntry;
 pub use durable::lineage::{Lineage, MadeOutputs, Maker};
 pub use durable::needed_files::NeededFile;
-pub use durable::predecessor_runs::LeasedAhead;
+pub use durable::predecessor_results::LeasedAhead;
 pub use durable::recomputed::Recomputed;
 pub use durable::snapshot::{Counters, StatePart};
 pub use durable::state::{DurableState, OpenTask, Session, SharedTemplate, SiteOutput};

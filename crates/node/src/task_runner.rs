@@ -25,7 +25,7 @@ use muster_proto::wire::{OutputChunk, OutputUnavailable};
 use muster_transfer::StoreHandle;
 use muster_transport::runtime::ThreadPool;
 use muster_transport::tasks::Tasks;
-use muster_worker::{OutputRead, RunId, RunnerCommand, RunnerEvent, StartRun};
+use muster_worker::{ExecutionId, OutputRead, RunnerCommand, RunnerEvent, StartExecution};
 use tokio::sync::mpsc;
 
 use crate::driver::LocalEffects;
@@ -59,16 +59,16 @@ pub struct TaskRunner {
     /// Threads for starting supervisors and reading live output, both of which can block on the
     /// disk.
     threads: ThreadPool,
-    /// Cache of the settings that all runs of a task template share.
+    /// Cache of the settings that all executions of a task template share.
     spec_cache: VecDeque<CachedSpec>,
     store: StoreHandle,
     tasks: Tasks,
     slots: Vec<SlotHandle>,
     idle_slots: Vec<usize>,
-    slot_by_run: BTreeMap<RunId, usize>,
-    /// Runs that have finished. Slots report them here before they notify the state machine.
-    finished_runs: mpsc::Receiver<RunId>,
-    finished_sender: mpsc::Sender<RunId>,
+    slot_by_execution: BTreeMap<ExecutionId, usize>,
+    /// Executions that have finished. Slots report them here before they notify the state machine.
+    finished_executions: mpsc::Receiver<ExecutionId>,
+    finished_sender: mpsc::Sender<ExecutionId>,
     event_sender: mpsc::Sender<RunnerEvent>,
 }
 
@@ -77,7 +77,7 @@ pub struct TaskRunner {
 struct SlotHandle {
     requests: mpsc::Sender<ToSupervisor>,
     /// The number of unfinished attempts in the slot, running or queued.
-    unfinished_runs: usize,
+    unfinished_executions: usize,
     /// The GPUs of the slot's current attempts, or of its last attempt.
     gpus: Vec<u32>,
     /// The CPUs of the slot's current attempts, or of its last attempt.
@@ -103,7 +103,8 @@ impl TaskRunner {
         store: StoreHandle,
         event_sender: mpsc::Sender<RunnerEvent>,
     ) -> Self {
-        let (finished_sender, finished_runs) = mpsc::channel(muster_proto::limits::RUNS_MAX + 1);
+        let (finished_sender, finished_executions) =
+            mpsc::channel(muster_proto::limits::RUNS_MAX + 1);
         Self {
             fork_server: Arc::new(fork_server),
             base_env,
@@ -117,8 +118,8 @@ impl TaskRunner {
             tasks: Tasks::new(),
             slots: Vec::new(),
             idle_slots: Vec::new(),
-            slot_by_run: BTreeMap::new(),
-            finished_runs,
+            slot_by_execution: BTreeMap::new(),
+            finished_executions,
             finished_sender,
             event_sender,
         }
@@ -130,41 +131,42 @@ impl TaskRunner {
         Self { protection, ..self }
     }
 
-    /// Sets when runs get an overlay mount for large inputs on a worker without root.
+    /// Sets when executions get an overlay mount for large inputs on a worker without root.
     #[must_use]
     pub fn with_overlay(self, overlay: OverlayRule) -> Self {
         Self { overlay, ..self }
     }
 
-    fn start(&mut self, start: &StartRun) {
-        while let Ok(run) = self.finished_runs.try_recv() {
-            if let Some(slot) = self.slot_by_run.remove(&run) {
-                self.slots[slot].unfinished_runs -= 1;
-                if self.slots[slot].unfinished_runs == 0 {
+    fn start(&mut self, start: &StartExecution) {
+        while let Ok(execution) = self.finished_executions.try_recv() {
+            if let Some(slot) = self.slot_by_execution.remove(&execution) {
+                self.slots[slot].unfinished_executions -= 1;
+                if self.slots[slot].unfinished_executions == 0 {
                     self.idle_slots.push(slot);
                 }
             }
         }
-        // `start.after` names a run that this run should follow in the same slot. If there is no
-        // such run or it has finished, any idle slot will do.
-        let preceding = start.after.and_then(|preceding| self.slot_by_run.get(&preceding).copied());
+        // `start.after` names an execution that this execution should follow in the same slot. If
+        // there is no such execution or it has finished, any idle slot will do.
+        let preceding =
+            start.after.and_then(|preceding| self.slot_by_execution.get(&preceding).copied());
         let slot =
             preceding.or_else(|| self.take_idle_slot(start)).unwrap_or_else(|| self.add_slot());
         let handle = &mut self.slots[slot];
-        if handle.unfinished_runs == 0 {
+        if handle.unfinished_executions == 0 {
             handle.gpus.clone_from(&start.gpus);
             handle.cpus.clone_from(&start.cpus);
         }
-        handle.unfinished_runs += 1;
-        self.slot_by_run.insert(start.run, slot);
+        handle.unfinished_executions += 1;
+        self.slot_by_execution.insert(start.execution, slot);
         let shared = self.shared_spec(start, slot);
-        let run = translate::run_spec(start, &self.base_env, shared);
-        self.send_to_slot(slot, ToSupervisor::Run(Box::new(run)));
+        let execution = translate::execution_spec(start, &self.base_env, shared);
+        self.send_to_slot(slot, ToSupervisor::Execute(Box::new(execution)));
     }
 
     /// Takes an idle slot, preferring a slot whose last attempt used the GPUs and CPUs that `start`
     /// needs. Such a slot can reuse its function server.
-    fn take_idle_slot(&mut self, start: &StartRun) -> Option<usize> {
+    fn take_idle_slot(&mut self, start: &StartExecution) -> Option<usize> {
         let last = self.idle_slots.len().checked_sub(1)?;
         let matching = self.idle_slots.iter().rposition(|slot| {
             self.slots[*slot].gpus == start.gpus && self.slots[*slot].cpus == start.cpus
@@ -174,7 +176,7 @@ impl TaskRunner {
 
     /// Reads a running attempt's output on a thread, because the disk may be slow.
     fn read_live_output(&mut self, request: Box<OutputRead>) {
-        let slot = self.slot_by_run.get(&request.run).copied();
+        let slot = self.slot_by_execution.get(&request.execution).copied();
         let fork_server = Arc::clone(&self.fork_server);
         let events = self.event_sender.clone();
         let threads = self.threads.clone();
@@ -194,8 +196,8 @@ impl TaskRunner {
         });
     }
 
-    /// Returns the cached or newly built `SharedSpec` for a run's template and resources.
-    fn shared_spec(&mut self, start: &StartRun, slot: usize) -> Arc<SharedSpec> {
+    /// Returns the cached or newly built `SharedSpec` for an execution's template and resources.
+    fn shared_spec(&mut self, start: &StartExecution, slot: usize) -> Arc<SharedSpec> {
         let SlotHandle { gpus, cpus, .. } = &self.slots[slot];
         let is_same = |cached: &CachedSpec| {
             Arc::ptr_eq(&cached.template, &start.template)
@@ -241,7 +243,7 @@ impl TaskRunner {
             fork_server: Arc::clone(&self.fork_server),
             requests: requests_receiver,
             store: self.store.clone(),
-            finished_runs: self.finished_sender.clone(),
+            finished_executions: self.finished_sender.clone(),
             event_sender: self.event_sender.clone(),
             overlay: self.overlay,
             owned_job: self.base_env.owned_job.clone(),
@@ -251,16 +253,16 @@ impl TaskRunner {
         self.tasks.spawn("slot", slot.serve());
         self.slots.push(SlotHandle {
             requests,
-            unfinished_runs: 0,
+            unfinished_executions: 0,
             gpus: Vec::new(),
             cpus: Vec::new(),
         });
         number
     }
 
-    /// Sends a request to the slot of `run`. Ignored if the run has finished.
-    fn send_to_run(&self, run: RunId, request: ToSupervisor) {
-        if let Some(slot) = self.slot_by_run.get(&run) {
+    /// Sends a request to the slot of `execution`. Ignored if the execution has finished.
+    fn send_to_execution(&self, execution: ExecutionId, request: ToSupervisor) {
+        if let Some(slot) = self.slot_by_execution.get(&execution) {
             self.send_to_slot(*slot, request);
         }
     }
@@ -276,17 +278,19 @@ impl LocalEffects<RunnerCommand> for TaskRunner {
     fn perform(&mut self, effect: RunnerCommand) {
         match effect {
             RunnerCommand::Start(start) => self.start(&start),
-            RunnerCommand::Recall(run) => {
-                self.send_to_run(run, ToSupervisor::Recall { run_id: run.0 })
+            RunnerCommand::Recall(execution) => self
+                .send_to_execution(execution, ToSupervisor::Recall { execution_id: execution.0 }),
+            RunnerCommand::Kill(execution, grace_max) => {
+                let execution_id = execution.0;
+                self.send_to_execution(execution, ToSupervisor::Cancel { execution_id, grace_max });
             }
-            RunnerCommand::Kill(run, grace_max) => {
-                let run_id = run.0;
-                self.send_to_run(run, ToSupervisor::Cancel { run_id, grace_max });
+            RunnerCommand::Stop(execution) => {
+                self.send_to_execution(execution, ToSupervisor::Stop { execution_id: execution.0 })
             }
-            RunnerCommand::Stop(run) => self.send_to_run(run, ToSupervisor::Stop { run_id: run.0 }),
-            RunnerCommand::Extend(run, wall_max) => {
-                self.send_to_run(run, ToSupervisor::Extend { run_id: run.0, wall_max })
-            }
+            RunnerCommand::Extend(execution, wall_max) => self.send_to_execution(
+                execution,
+                ToSupervisor::Extend { execution_id: execution.0, wall_max },
+            ),
             RunnerCommand::ReadOutput(request) => self.read_live_output(request),
             RunnerCommand::FreeSpace => {
                 for slot in &self.slots {

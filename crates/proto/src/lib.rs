@@ -23,8 +23,8 @@
 //!   *overlap* if they run in the same directory at the same time.
 //! - A *recall* asks for a task back unless it has started. To *vacate* an attempt is to stop it,
 //!   after a chance to save a checkpoint, so that it can continue elsewhere.
-//! - A *straggler* is an unusually slow attempt. Its *speculative run* is a second copy on another
-//!   child, and the first result wins.
+//! - A *straggler* is an unusually slow attempt. Its *speculative execution* is a second copy on
+//!   another child, and the first result wins.
 //! - A task depends on its *predecessors*, and is their *successor* or *dependent*. A *made input*
 //!   is an input that a predecessor, its *producer*, made.
 //! - A task is *leased ahead* if a site receives it before its predecessors have finished there.

@@ -61,8 +61,7 @@ impl AttemptEnd {
 
 /// The result of an attempt, as measured by its worker.
 ///
-/// In this and related identifiers, "run" means the execution of an attempt, not an invocation of
-/// `muster run`.
+/// In this name, "run" means the execution of an attempt, not an invocation of `muster run`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RunResult {
     /// Success, or what failed.

@@ -51,7 +51,7 @@ pub struct Rows {
 /// A range of consecutive tasks that come from consecutive ensemble rows, such as tasks 101 to 103
 /// from rows 10 to 12.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RowRun {
+pub struct RowRange {
     pub first: TaskId,
     /// The row of `first`, counted from 0.
     pub row: u64,
@@ -61,7 +61,7 @@ pub struct RowRun {
     pub digest: u64,
 }
 
-impl RowRun {
+impl RowRange {
     /// Returns the first and last task.
     pub fn range(&self) -> TaskRange {
         (self.first, TaskId(self.first.0.saturating_add(self.count.saturating_sub(1))))
@@ -74,7 +74,7 @@ impl RowRun {
     }
 
     /// Appends `next` if it directly continues this range. Returns whether it was appended.
-    pub fn join(&mut self, next: RowRun) -> bool {
+    pub fn join(&mut self, next: RowRange) -> bool {
         let continues = (self.digest, next.digest) == (0, 0)
             && self.first.0.checked_add(self.count) == Some(next.first.0)
             && self.row.checked_add(self.count) == Some(next.row);

@@ -208,7 +208,7 @@ impl History {
             }
             TaskState::Waiting | TaskState::Running => return,
         }
-        if let Some(ended_ms) = record.end_of_run_ms() {
+        if let Some(ended_ms) = record.attempt_end_ms() {
             let wall_ms = record.wall.0 / 1_000;
             let is_done = record.state == TaskState::Done;
             self.buckets.add_ended(ended_ms, wall_ms, is_done);

@@ -26,7 +26,7 @@ impl Timeline {
         let Some(Event::TaskEnded(record)) = parse_event(line) else {
             return;
         };
-        let Some(ended_ms) = record.end_of_run_ms() else {
+        let Some(ended_ms) = record.attempt_end_ms() else {
             return;
         };
         let details = json!({

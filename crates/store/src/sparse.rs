@@ -1,4 +1,4 @@
-//! Writes sparse files, in which long runs of zeros take no disk space.
+//! Writes sparse files, in which long ranges of zeros take no disk space.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -45,9 +45,9 @@ impl Write for SparseWriter {
     }
 }
 
-/// Writes `bytes` at `offset`, skipping long runs of zeros. That range of the file must not have been
-/// written before. Returns whether the last bytes were skipped, in which case the caller may have
-/// to extend the file.
+/// Writes `bytes` at `offset`, skipping long ranges of zeros. That range of the file must not have
+/// been written before. Returns whether the last bytes were skipped, in which case the caller may
+/// have to extend the file.
 ///
 /// # Errors
 /// Fails if the file cannot be written.
@@ -58,11 +58,11 @@ pub fn write_sparse_at(file: &File, mut bytes: &[u8], mut offset: u64) -> io::Re
         is_hole = bytes.starts_with(&ZEROS);
         let pieces =
             (bytes.chunks(HOLE_BYTES_MIN)).take_while(|piece| (*piece == ZEROS) == is_hole);
-        let (run, rest) = bytes.split_at(pieces.map(<[u8]>::len).sum());
+        let (range, rest) = bytes.split_at(pieces.map(<[u8]>::len).sum());
         if !is_hole {
-            file.write_all_at(run, offset)?;
+            file.write_all_at(range, offset)?;
         }
-        (bytes, offset) = (rest, offset + run.len() as u64);
+        (bytes, offset) = (rest, offset + range.len() as u64);
     }
     Ok(is_hole)
 }
@@ -72,7 +72,7 @@ pub fn is_zero(bytes: &[u8]) -> bool {
     (bytes.chunks(HOLE_BYTES_MIN)).all(|piece| *piece == ZEROS[..piece.len()])
 }
 
-/// The shortest run of zeros that is skipped. Callers should write at least this many bytes at
+/// The shortest range of zeros that is skipped. Callers should write at least this many bytes at
 /// once.
 pub const HOLE_BYTES_MIN: usize = 32 << 10;
 static ZEROS: [u8; HOLE_BYTES_MIN] = [0; HOLE_BYTES_MIN];

@@ -84,8 +84,10 @@ impl Worker {
         };
         let is_held = |key| self.attempts.get(&key).is_some_and(|attempt| attempt.is_held());
         activity.result_costs.retain(|id, _| self.results.contains_key(id) || is_held(id.key));
-        let running =
-            self.slots.running().map(|run| (run.key, Some(run.started_at), run.resources));
+        let running = self
+            .slots
+            .running()
+            .map(|execution| (execution.key, Some(execution.started_at), execution.resources));
         // A `Parked` attempt is waiting to fetch its inputs, and is reported as staging too.
         let staging = self.attempts.iter().filter(|(_, attempt)| {
             matches!(attempt.stage, AttemptStage::Parked | AttemptStage::Staging { .. })
@@ -103,10 +105,9 @@ impl Worker {
             run_time: started_at.map(|started_at| now.since(started_at)),
             cores_milli: used.cores_milli,
         });
-        let running_costs = self
-            .slots
-            .running()
-            .filter_map(|run| Some((run.key, RunCost::of(&self.attempts.get(&run.key)?.template))));
+        let running_costs = self.slots.running().filter_map(|execution| {
+            Some((execution.key, RunCost::of(&self.attempts.get(&execution.key)?.template)))
+        });
         let result_costs =
             activity.result_costs.iter().map(|(attempt, cost)| (attempt.key, cost.clone()));
         let report = WorkerActivity {

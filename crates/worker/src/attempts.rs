@@ -5,13 +5,14 @@
 //! 1. `accept` takes it from the parent, and the `staging` module requests its inputs.
 //! 2. `add_input` counts the arriving inputs, and `finish_staging` lets the attempt wait for
 //!    resources.
-//! 3. `start_runs` gives it a slot, or queues it behind a short attempt in a busy slot.
-//!    `send_to_runner` hands it to the task runner as a new *run*.
-//! 4. `finish_run` frees the slot, and `finish_attempt` reports the result. Between the two, the
-//!    `held_results` module may hold the result back.
+//! 3. `start_executions` gives it a slot, or queues it behind a short attempt in a busy slot.
+//!    `send_to_runner` hands it to the task runner as a new *execution*.
+//! 4. `finish_execution` frees the slot, and `finish_attempt` reports the result. Between the two,
+//!    the `held_results` module may hold the result back.
 //!
-//! One attempt can have several runs. It returns to step 3 if its run finds the disk full (see
-//! `full_disk`), or is *recalled* from a slot's queue before it starts (see `slot_queue`).
+//! One attempt can have several executions. It returns to step 3 if its execution finds the disk
+//! full (see `full_disk`), or is *recalled* from a slot's queue before it starts (see
+//! `slot_queue`).
 //!
 //! An attempt's inputs are pinned in the cache from step 1 until `end_attempt`. The exception is a
 //! parked attempt.
@@ -36,7 +37,7 @@ use muster_sched::{Admission, RunClock};
 
 use crate::devices::needs_devices;
 use crate::slot_queue::{OpenSlot, ResourceWait};
-use crate::{Effect, RunId, RunnerCommand, StartRun, Worker};
+use crate::{Effect, ExecutionId, RunnerCommand, StartExecution, Worker};
 
 /// The maximum number of waiting attempts that one tick skips because they do not fit. This bounds
 /// the work per tick.
@@ -62,15 +63,15 @@ pub(crate) struct ActiveAttempt {
     pub stage: AttemptStage,
     /// Measures the run time while the attempt runs.
     pub clock: RunClock,
-    /// Why the run was told to exit, if it was.
+    /// Why the execution was told to exit, if it was.
     pub stop: Option<StopCause>,
-    /// Whether the task's options have changed since it was handed to the task runner. If its run
-    /// is then recalled, the attempt goes back to the parent instead of starting with the old
-    /// options.
+    /// Whether the task's options have changed since it was handed to the task runner. If its
+    /// execution is then recalled, the attempt goes back to the parent instead of starting with the
+    /// old options.
     pub has_changed_options: bool,
 }
 
-/// The reason why a run was told to exit.
+/// The reason why an execution was told to exit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StopCause {
     /// The user cancelled the task, and receives its output so far.
@@ -89,8 +90,8 @@ pub(crate) enum AttemptStage {
     /// Waiting for resources.
     Waiting,
     /// Handed to the task runner: running, or queued in a slot.
-    Running { run: RunId },
-    /// The run has ended, and its result is held back.
+    Running { execution: ExecutionId },
+    /// The execution has ended, and its result is held back.
     Held { until: Time, run_result: Arc<RunResult> },
 }
 
@@ -113,7 +114,7 @@ impl Worker {
             self.drop_attempt(key, out);
         }
         // The worker must have the task's required features, and enough of each counted resource
-        // for one run.
+        // for one execution.
         let meets_requirements = suffice(&self.config.features, &template)
             && template.request().times_in_counted(&self.devices.counted) > 0;
         if !self.config.people.allow(&template) || !meets_requirements {
@@ -165,7 +166,7 @@ impl Worker {
         let is_authoritative = parent.is_some_and(|parent| parent.peer.role == Role::Master);
         match (result, name) {
             (FetchResult::Absent, Some(name)) if is_authoritative => {
-                let run_result = self.result_without_run(Err(Failure::InputMissing(name)));
+                let run_result = self.result_without_execution(Err(Failure::InputMissing(name)));
                 self.report(id, AttemptEnd::Ran(run_result));
             }
             (FetchResult::DiskFull, _) if self.exceeds_disk(bytes) => {
@@ -191,7 +192,7 @@ impl Worker {
         };
         if attempt.template.command == Command::Noop && attempt.body.argv.is_empty() {
             let id = attempt.id(key);
-            let mut run_result = self.result_without_run(Ok(()));
+            let mut run_result = self.result_without_execution(Ok(()));
             self.end_with_result(key, &mut run_result);
             return self.report(id, AttemptEnd::Ran(run_result));
         }
@@ -207,15 +208,15 @@ impl Worker {
 
     /// Starts the waiting attempts that fit, in order. Smaller attempts may overtake one that does
     /// not fit. Nothing starts while the disk is stalled or too many results are unacknowledged.
-    pub(crate) fn start_runs(&mut self, now: Time, out: &mut Vec<Effect>) {
+    pub(crate) fn start_executions(&mut self, now: Time, out: &mut Vec<Effect>) {
         if self.results.len() < RESULTS_HELD_MAX && !self.is_stalled {
             self.fill_free_resources(now, out);
             self.fill_queues(now, out);
         }
         let backlog =
             if self.waiting.is_empty() { ResourceWait::Empty } else { ResourceWait::Waiting };
-        for run in self.slots.recall(now, backlog) {
-            out.push(Output::Local(RunnerCommand::Recall(run)));
+        for execution in self.slots.recall(now, backlog) {
+            out.push(Output::Local(RunnerCommand::Recall(execution)));
         }
     }
 
@@ -231,25 +232,25 @@ impl Worker {
             return;
         }
         self.paused_until = Time(0);
-        // A run that is retried on a full disk runs alone, to show whether it fits at all.
+        // An execution that is retried on a full disk runs alone, to show whether it fits at all.
         let concurrent_max = if self.full_disk_retries > 0 { 1 } else { self.concurrent_max };
         let allowed = match concurrent_max {
             usize::MAX => usize::MAX,
             max => max.saturating_sub(self.slots.running_count()),
         };
         let mut free = self.slots.free();
-        let mut runs_left = self.slots.remaining_run_capacity().min(allowed);
+        let mut executions_left = self.slots.remaining_execution_capacity().min(allowed);
         let mut chosen = Vec::new();
         let mut skipped = 0;
         for position in &self.waiting {
             let Some(attempt) = self.attempts.get(&position.key) else {
                 continue;
             };
-            if runs_left == 0 || skipped == SKIPPED_MAX {
+            if executions_left == 0 || skipped == SKIPPED_MAX {
                 break;
             }
             let request = self.request_of(attempt);
-            // Leave GPUs out here. `devices` allocates them, because runs may share one.
+            // Leave GPUs out here. `devices` allocates them, because executions may share one.
             let resources = Resources { gpus: 0, ..request.resources };
             if resources.fits(&free)
                 && let Some(grant) = self
@@ -257,7 +258,7 @@ impl Worker {
                     .allocate(&request, self.devices.wanted_cpus(&attempt.template, &request))
             {
                 free = free.minus(&resources);
-                runs_left -= 1;
+                executions_left -= 1;
                 chosen.push((*position, resources, grant));
             } else {
                 skipped += 1;
@@ -265,23 +266,23 @@ impl Worker {
         }
         for (position, resources, grant) in chosen {
             self.waiting.remove(&position);
-            let run = self.slots.start(now, position.key, resources);
-            self.devices.assign(run, grant);
-            self.send_to_runner(now, position.key, run, None, out);
+            let execution = self.slots.start(now, position.key, resources);
+            self.devices.assign(execution, grant);
+            self.send_to_runner(now, position.key, execution, None, out);
         }
     }
 
     /// Queues attempts, strictly in order, behind running attempts with exactly the same resources.
     /// Attempts that must report their start or need a device are never queued.
     fn fill_queues(&mut self, now: Time, out: &mut Vec<Effect>) {
-        // Do not queue while disk space is short, because queued runs would bypass the concurrency
-        // limit.
+        // Do not queue while disk space is short, because queued executions would bypass the
+        // concurrency limit.
         if self.waiting.is_empty() || self.task_short_of_space.is_some() {
             return;
         }
         let (mut open_slots, queued_max) = self.slots.open_slots(now);
         open_slots.retain(|slot| !self.devices.holds_gpu_or_counted(slot.running));
-        while !open_slots.is_empty() && self.slots.remaining_run_capacity() > 0 {
+        while !open_slots.is_empty() && self.slots.remaining_execution_capacity() > 0 {
             let Some(key) = self.waiting.first().map(|position| position.key) else {
                 return;
             };
@@ -301,52 +302,52 @@ impl Worker {
             };
             open_slots.remove(&slot);
             self.waiting.pop_first();
-            let run = self.slots.enqueue(now, key, slot.running);
-            self.devices.share_cpus(slot.running, run);
-            self.send_to_runner(now, key, run, Some(slot.last), out);
+            let execution = self.slots.enqueue(now, key, slot.running);
+            self.devices.share_cpus(slot.running, execution);
+            self.send_to_runner(now, key, execution, Some(slot.last), out);
             let queued = slot.queued + 1;
             if queued < queued_max {
-                open_slots.insert(OpenSlot { queued, last: run, ..slot });
+                open_slots.insert(OpenSlot { queued, last: execution, ..slot });
             }
         }
     }
 
-    /// Hands an attempt to the task runner. If `after` is set, the new run is queued behind that
-    /// run.
+    /// Hands an attempt to the task runner. If `after` is set, the new execution is queued behind
+    /// that execution.
     fn send_to_runner(
         &mut self,
         now: Time,
         key: TaskKey,
-        run: RunId,
-        after: Option<RunId>,
+        execution: ExecutionId,
+        after: Option<ExecutionId>,
         out: &mut Vec<Effect>,
     ) {
         let Some(attempt) = self.attempts.get(&key) else {
             return;
         };
-        let spec = StartRun {
+        let spec = StartExecution {
             resources: self.request_of(attempt).resources,
-            gpus: self.devices.gpus_of(run),
-            cpus: self.devices.cpus_of(run).to_vec(),
+            gpus: self.devices.gpus_of(execution),
+            cpus: self.devices.cpus_of(execution).to_vec(),
             checkpoint: self.checkpoint_settings(now, attempt),
-            ..attempt.to_start_command(key, run, after)
+            ..attempt.to_start_command(key, execution, after)
         };
         if let (true, Some(link)) = (attempt.is_start_reported(), self.link()) {
             self.outbox.report_started(link, spec.attempt);
         }
         if let Some(attempt) = self.attempts.get_mut(&key) {
-            attempt.stage = AttemptStage::Running { run };
+            attempt.stage = AttemptStage::Running { execution };
             attempt.clock = RunClock::start(now, attempt.body.saved_time());
         }
         out.push(Output::Local(RunnerCommand::Start(Box::new(spec))));
     }
 
-    /// Handles the end of a run: reports its result, or lets its attempt wait again. `end` is
-    /// `None` if the run was recalled from a slot's queue before it started.
-    pub(crate) fn finish_run(
+    /// Handles the end of an execution: reports its result, or lets its attempt wait again. `end`
+    /// is `None` if the execution was recalled from a slot's queue before it started.
+    pub(crate) fn finish_execution(
         &mut self,
         now: Time,
-        run: RunId,
+        execution: ExecutionId,
         end: Option<AttemptEnd>,
         out: &mut Vec<Effect>,
     ) {
@@ -354,20 +355,20 @@ impl Worker {
             self.slots.record_run_time(run_result.measured.wall);
             self.count_success();
         }
-        // Release the inputs that `drop_attempt` kept pinned for this run.
-        for file in self.abandoned_inputs.remove(&run).into_iter().flatten() {
+        // Release the inputs that `drop_attempt` kept pinned for this execution.
+        for file in self.abandoned_inputs.remove(&execution).into_iter().flatten() {
             self.cache.unpin(file.digest);
         }
-        self.devices.release(run);
-        let abandoned = self.abandoned_in_place.remove(&run);
-        let Some(key) = self.slots.remove(now, run) else {
+        self.devices.release(execution);
+        let abandoned = self.abandoned_in_place.remove(&execution);
+        let Some(key) = self.slots.remove(now, execution) else {
             if let Some(AttemptEnd::Ran(run_result)) = end {
                 // A dropped attempt is reported in only one case: it ran in place while another
                 // attempt used the same directory. The task's files may then be corrupt.
                 if let Some(attempt) = abandoned
                     && run_result.has_overlapped()
                 {
-                    return self.report_run(attempt, run_result);
+                    return self.report_result(attempt, run_result);
                 }
                 // Otherwise the result is not needed, so let the cache evict its files.
                 run_result.files().for_each(|file| self.add_unneeded_file(file));
@@ -379,8 +380,8 @@ impl Worker {
         };
         let id = attempt.id(key);
         let stop = attempt.stop;
-        // If the run was recalled (`end` is `None`) and the task's options have changed, give the
-        // attempt back to the parent.
+        // If the execution was recalled (`end` is `None`) and the task's options have changed, give
+        // the attempt back to the parent.
         let end = end.or(attempt.has_changed_options.then_some(AttemptEnd::Lost(Loss::Returned)));
         // Any other recalled attempt waits for another slot, unless it was told to exit.
         let Some(mut end) = end.or(stop.map(|_| AttemptEnd::Lost(Loss::Evicted))) else {
@@ -425,12 +426,12 @@ impl Worker {
         if stop == Some(StopCause::Vacated) && !run_result.has_overlapped() {
             self.report_vacated(id, run_result);
         } else {
-            self.report_run(id, run_result);
+            self.report_result(id, run_result);
         }
     }
 
     /// Adds this worker's details to a result from the task runner, and reports it.
-    pub(crate) fn report_run(&mut self, attempt: AttemptId, mut run_result: Arc<RunResult>) {
+    pub(crate) fn report_result(&mut self, attempt: AttemptId, mut run_result: Arc<RunResult>) {
         let result = Arc::make_mut(&mut run_result);
         result.worker.clone_from(&self.config.name);
         result.measured.processor_level = processor_level(&self.config.features);
@@ -447,7 +448,7 @@ impl Worker {
     }
 
     /// Returns the result of an attempt for which nothing was executed.
-    fn result_without_run(&self, result: Result<(), Failure>) -> Arc<RunResult> {
+    fn result_without_execution(&self, result: Result<(), Failure>) -> Arc<RunResult> {
         Arc::new(RunResult::without_run(self.config.name.clone(), result))
     }
 
@@ -457,7 +458,7 @@ impl Worker {
         self.cache.unpin(file.digest);
     }
 
-    /// Drops an attempt without reporting it, and kills its run if it has one.
+    /// Drops an attempt without reporting it, and kills its execution if it has one.
     pub(crate) fn drop_attempt(&mut self, key: TaskKey, out: &mut Vec<Effect>) {
         let Some(attempt) = self.attempts.get(&key) else {
             return;
@@ -468,22 +469,22 @@ impl Worker {
                 self.waiting.remove(&attempt.position(key));
             }
             AttemptStage::Held { .. } => drop(self.take_held(key)),
-            AttemptStage::Running { run } => {
+            AttemptStage::Running { execution } => {
                 if attempt.template.in_place.is_some() {
-                    self.abandoned_in_place.insert(run, attempt.id(key));
+                    self.abandoned_in_place.insert(execution, attempt.id(key));
                 }
-                // A queued run may start before the kill command takes effect, so its inputs must
-                // not be evicted yet.
-                if self.slots.abandon(run) {
+                // A queued execution may start before the kill command takes effect, so its inputs
+                // must not be evicted yet.
+                if self.slots.abandon(execution) {
                     let inputs = inputs(&attempt.template, &attempt.body).into_values();
                     let files: Vec<FileRef> = inputs.map(|input| input.file).collect();
                     files.iter().for_each(|file| self.cache.insert_pinned(*file));
-                    self.abandoned_inputs.insert(run, files);
+                    self.abandoned_inputs.insert(execution, files);
                 }
                 // Cap the task's grace time during shutdown, because the worker has only ten
                 // seconds in total.
                 let grace_max = if self.is_draining { LEAVING_GRACE_MAX } else { Span(u64::MAX) };
-                out.push(Output::Local(RunnerCommand::Kill(run, grace_max)));
+                out.push(Output::Local(RunnerCommand::Kill(execution, grace_max)));
             }
         }
         self.end_attempt(key);
@@ -596,7 +597,12 @@ impl ActiveAttempt {
     }
 
     /// Builds the task runner's command for this attempt.
-    fn to_start_command(&self, key: TaskKey, run: RunId, after: Option<RunId>) -> StartRun {
+    fn to_start_command(
+        &self,
+        key: TaskKey,
+        execution: ExecutionId,
+        after: Option<ExecutionId>,
+    ) -> StartExecution {
         let template = &self.template;
         let own_argv = &self.body.argv;
         // For a function call, the command starts the server and the task's arguments are the call.
@@ -633,8 +639,8 @@ impl ActiveAttempt {
         // limit.
         let time_used = self.body.checkpoint().map_or(0, |checkpoint| checkpoint.charged_time.0);
         let outputs = template.outputs.iter().chain(&self.body.outputs);
-        StartRun {
-            run,
+        StartExecution {
+            execution,
             after,
             attempt: self.id(key),
             argv,

@@ -10,7 +10,7 @@ use muster_proto::wire::Vacate;
 use muster_proto::{AttemptId, Span, Time};
 
 use crate::attempts::{ActiveAttempt, AttemptStage, StopCause};
-use crate::{CheckpointRun, Effect, RunnerCommand, Worker};
+use crate::{CheckpointSettings, Effect, RunnerCommand, Worker};
 
 impl Worker {
     /// Returns the longest grace time among the running attempts that save a checkpoint.
@@ -37,10 +37,11 @@ impl Worker {
         let Some(attempt) = attempt.filter(|attempt| attempt.attempt_no == id.attempt_no) else {
             return;
         };
-        if let (AttemptStage::Running { run }, true) = (&attempt.stage, attempt.template.checkpoint)
+        if let (AttemptStage::Running { execution }, true) =
+            (&attempt.stage, attempt.template.checkpoint)
         {
             attempt.stop.get_or_insert(StopCause::Vacated);
-            return out.push(Output::Local(RunnerCommand::Stop(*run)));
+            return out.push(Output::Local(RunnerCommand::Stop(*execution)));
         }
         if !self.interrupt_held(id.key, StopCause::Vacated) {
             self.drop_attempt(id.key, out);
@@ -53,10 +54,10 @@ impl Worker {
     /// there is a new checkpoint to continue from, and otherwise as a lost attempt.
     pub(crate) fn report_vacated(&mut self, id: AttemptId, mut run_result: Arc<RunResult>) {
         if run_result.result.is_ok() || run_result.result == Err(Failure::TimeLimit) {
-            self.report_run(id, run_result);
+            self.report_result(id, run_result);
         } else if run_result.checkpoint().is_some() {
             Arc::make_mut(&mut run_result).result = Err(Failure::Cancelled);
-            self.report_run(id, run_result);
+            self.report_result(id, run_result);
         } else {
             run_result.files().for_each(|file| self.add_unneeded_file(file));
             self.report(id, AttemptEnd::Lost(Loss::Evicted));
@@ -69,7 +70,7 @@ impl Worker {
         &self,
         now: Time,
         attempt: &ActiveAttempt,
-    ) -> Option<Box<CheckpointRun>> {
+    ) -> Option<Box<CheckpointSettings>> {
         let template = &attempt.template;
         if !template.checkpoint {
             return None;
@@ -93,6 +94,6 @@ impl Worker {
         let stop_before_exit =
             time_left.filter(|time_left| *time_left >= grace && grace > LEAVING_GRACE_MAX);
         let stop_after = interval.into_iter().chain(stop_before_exit).min();
-        Some(Box::new(CheckpointRun { previous, stop_after }))
+        Some(Box::new(CheckpointSettings { previous, stop_after }))
     }
 }

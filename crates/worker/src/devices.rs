@@ -1,4 +1,4 @@
-//! Allocates a worker's CPUs, GPUs and counted resources to runs.
+//! Allocates a worker's CPUs, GPUs and counted resources to executions.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use muster_proto::counted::Counted;
 use muster_proto::fit::{Request, WHOLE_GPU};
 use muster_proto::task::Template;
 
-use crate::RunId;
+use crate::ExecutionId;
 use crate::{Pinning, Topology, binding};
 
 /// The worker's devices and their current use.
@@ -16,15 +16,16 @@ pub(crate) struct Devices {
     /// For each busy GPU, the share in use, in thousandths.
     gpu_use: BTreeMap<u32, u32>,
     topology: Topology,
-    /// For each busy CPU, the number of runs pinned to it: one running, and any queued behind it.
+    /// For each busy CPU, the number of executions pinned to it: one running, and any queued behind
+    /// it.
     cpu_use: BTreeMap<u32, u32>,
     /// The worker's total amount of each counted resource.
     pub counted: Counted,
     counted_use: Counted,
-    grants: BTreeMap<RunId, DeviceGrant>,
+    grants: BTreeMap<ExecutionId, DeviceGrant>,
 }
 
-/// The devices allocated to one run.
+/// The devices allocated to one execution.
 #[derive(Debug, Default)]
 pub(crate) struct DeviceGrant {
     cpus: Vec<u32>,
@@ -97,7 +98,7 @@ impl Devices {
     }
 
     /// Pins `queued` to the same CPUs as `running`, behind which it waits in the same slot.
-    pub fn share_cpus(&mut self, running: RunId, queued: RunId) {
+    pub fn share_cpus(&mut self, running: ExecutionId, queued: ExecutionId) {
         let cpus = self.cpus_of(running).to_vec();
         for cpu in &cpus {
             *self.cpu_use.entry(*cpu).or_default() += 1;
@@ -105,15 +106,15 @@ impl Devices {
         self.assign(queued, DeviceGrant { cpus, ..DeviceGrant::default() });
     }
 
-    /// Returns the CPUs of a run, or an empty list if the run is not pinned.
-    pub fn cpus_of(&self, run: RunId) -> &[u32] {
-        self.grants.get(&run).map_or(&[], |grant| &grant.cpus)
+    /// Returns the CPUs of an execution, or an empty list if the execution is not pinned.
+    pub fn cpus_of(&self, execution: ExecutionId) -> &[u32] {
+        self.grants.get(&execution).map_or(&[], |grant| &grant.cpus)
     }
 
-    /// Associates a grant from `allocate` with its run.
-    pub fn assign(&mut self, run: RunId, grant: DeviceGrant) {
+    /// Associates a grant from `allocate` with its execution.
+    pub fn assign(&mut self, execution: ExecutionId, grant: DeviceGrant) {
         if !grant.cpus.is_empty() || !grant.gpus.is_empty() || !grant.counted.is_empty() {
-            self.grants.insert(run, grant);
+            self.grants.insert(execution, grant);
         }
     }
 
@@ -122,21 +123,21 @@ impl Devices {
         self.gpu_use.len() as u32
     }
 
-    /// Returns whether a run occupies a GPU or a counted resource.
-    pub fn holds_gpu_or_counted(&self, run: RunId) -> bool {
+    /// Returns whether an execution occupies a GPU or a counted resource.
+    pub fn holds_gpu_or_counted(&self, execution: ExecutionId) -> bool {
         self.grants
-            .get(&run)
+            .get(&execution)
             .is_some_and(|grant| !grant.gpus.is_empty() || !grant.counted.is_empty())
     }
 
-    /// Returns the numbers of a run's GPUs, counted from 0.
-    pub fn gpus_of(&self, run: RunId) -> Vec<u32> {
-        self.grants.get(&run).map(|grant| grant.gpus.clone()).unwrap_or_default()
+    /// Returns the numbers of an execution's GPUs, counted from 0.
+    pub fn gpus_of(&self, execution: ExecutionId) -> Vec<u32> {
+        self.grants.get(&execution).map(|grant| grant.gpus.clone()).unwrap_or_default()
     }
 
-    /// Frees a run's devices.
-    pub fn release(&mut self, run: RunId) {
-        let Some(grant) = self.grants.remove(&run) else {
+    /// Frees an execution's devices.
+    pub fn release(&mut self, execution: ExecutionId) {
+        let Some(grant) = self.grants.remove(&execution) else {
             return;
         };
         self.counted_use.subtract(&grant.counted, 1);
@@ -145,9 +146,9 @@ impl Devices {
         }
         self.gpu_use.retain(|_, used| *used > 0);
         for cpu in grant.cpus {
-            self.cpu_use.entry(cpu).and_modify(|runs| *runs -= 1);
+            self.cpu_use.entry(cpu).and_modify(|executions| *executions -= 1);
         }
-        self.cpu_use.retain(|_, runs| *runs > 0);
+        self.cpu_use.retain(|_, executions| *executions > 0);
     }
 }
 
@@ -173,11 +174,17 @@ mod tests {
         }
     }
 
-    /// Starts a run and returns its GPUs, or `None` if it must wait. A share of 0 means whole GPUs.
-    fn start(devices: &mut Devices, run: u64, gpus: u32, gpu_share_milli: u32) -> Option<Vec<u32>> {
+    /// Starts an execution and returns its GPUs, or `None` if it must wait. A share of 0 means
+    /// whole GPUs.
+    fn start(
+        devices: &mut Devices,
+        execution: u64,
+        gpus: u32,
+        gpu_share_milli: u32,
+    ) -> Option<Vec<u32>> {
         let grant = devices.allocate(&request(gpus, gpu_share_milli), 0)?;
-        devices.assign(RunId(run), grant);
-        Some(devices.gpus_of(RunId(run)))
+        devices.assign(ExecutionId(execution), grant);
+        Some(devices.gpus_of(ExecutionId(execution)))
     }
 
     /// Returns a random host with one GPU per NUMA node, and its number of threads per core.
@@ -214,9 +221,9 @@ mod tests {
             let nodes = host.gpu_nodes.len() as u32;
             let mut devices = Devices::new(nodes);
             devices.set_topology(host.clone());
-            // Each run with its CPUs and its GPUs.
-            let mut running: Vec<(RunId, Vec<u32>, Vec<u32>)> = Vec::new();
-            for run in (0..60).map(RunId) {
+            // Each execution with its CPUs and its GPUs.
+            let mut running: Vec<(ExecutionId, Vec<u32>, Vec<u32>)> = Vec::new();
+            for execution in (0..60).map(ExecutionId) {
                 if !running.is_empty() && rng.permille(600) {
                     let (finished, ..) =
                         running.swap_remove(rng.below(running.len() as u64) as usize);
@@ -265,8 +272,8 @@ mod tests {
                         "seed {seed}"
                     );
                 }
-                running.push((run, grant.cpus.clone(), grant.gpus.clone()));
-                devices.assign(run, grant);
+                running.push((execution, grant.cpus.clone(), grant.gpus.clone()));
+                devices.assign(execution, grant);
             }
         }
     }
@@ -280,15 +287,15 @@ mod tests {
     #[test]
     fn shares_fill_one_gpu_and_leave_the_others_whole() {
         let mut devices = Devices::new(3);
-        // The arguments are the run's id, its number of GPUs, and its share of each GPU in
+        // The arguments are the execution's id, its number of GPUs, and its share of each GPU in
         // thousandths (0 for whole GPUs).
         assert_eq!(start(&mut devices, 1, 1, 500), Some(vec![0]));
         assert_eq!(start(&mut devices, 2, 1, 250), Some(vec![0]));
         assert_eq!(start(&mut devices, 3, 2, 0), Some(vec![1, 2]));
         assert_eq!(start(&mut devices, 4, 1, 500), None);
-        devices.release(RunId(1));
-        assert_eq!(start(&mut devices, 4, 1, 0), None, "run 2 still uses a part of GPU 0");
-        devices.release(RunId(2));
+        devices.release(ExecutionId(1));
+        assert_eq!(start(&mut devices, 4, 1, 0), None, "execution 2 still uses a part of GPU 0");
+        devices.release(ExecutionId(2));
         assert_eq!(start(&mut devices, 4, 1, 0), Some(vec![0]));
     }
 }

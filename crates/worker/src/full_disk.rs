@@ -21,7 +21,7 @@ const FULL_DISK_PAUSE: Span = Span::secs(1);
 /// How long a parked attempt waits for running attempts to free disk space.
 const PARKED_MAX: Span = Span(muster_proto::limits::IDLE_FIT_MAX.0 / 2);
 /// After the disk was full, the concurrency limit rises by one after this many successes. In this
-/// module, a *success* is any run that ends with a result, even if its task has failed.
+/// module, a *success* is any execution that ends with a result, even if its task has failed.
 const SUCCESSES_PER_STEP: usize = 16;
 
 impl Worker {
@@ -76,11 +76,11 @@ impl Worker {
         if self.task_short_of_space.replace(key) != Some(key) {
             self.full_disk_retries = 0;
         }
-        let other_runs = self.slots.running_count();
-        if other_runs > 0 {
-            // Limit concurrency to the runs that are still going, so that this attempt is retried
-            // when one of them ends.
-            (self.concurrent_max, self.successes) = (other_runs, 0);
+        let other_executions = self.slots.running_count();
+        if other_executions > 0 {
+            // Limit concurrency to the executions that are still going, so that this attempt is
+            // retried when one of them ends.
+            (self.concurrent_max, self.successes) = (other_executions, 0);
             self.delete_idle_files(out);
             return true;
         }
@@ -142,7 +142,8 @@ impl Worker {
         }
     }
 
-    /// Counts a run that has ended with a result, and gradually raises the concurrency limit.
+    /// Counts an execution that has ended with a result, and gradually raises the concurrency
+    /// limit.
     pub(crate) fn count_success(&mut self) {
         self.full_disk_retries = 0;
         self.successes += 1;

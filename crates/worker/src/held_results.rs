@@ -58,7 +58,7 @@ impl Holds {
 }
 
 impl Worker {
-    /// Holds back the result of an attempt whose run has ended.
+    /// Holds back the result of an attempt whose execution has ended.
     pub(crate) fn hold_result(&mut self, until: Time, key: TaskKey, run_result: Arc<RunResult>) {
         let Some(attempt) = self.attempts.get_mut(&key) else {
             return;

@@ -14,12 +14,12 @@
 //!
 //! The state machine does no IO. Its driver has a task runner for processes, sandboxes and files,
 //! which carries out [`RunnerCommand`]s and answers with [`RunnerEvent`]s. An attempt that has been
-//! handed to the runner is called a *run*, which is unrelated to `muster run`.
+//! handed to the runner is called an *execution*.
 //!
-//! A run occupies a *slot*, a share of the worker's resources. Short runs may be *queued* in a busy
-//! slot, where the runner starts them one after another without a further command. A *parked*
-//! attempt waits for disk space without holding its inputs. A disk has *stalled* if it has stopped
-//! responding. `muster-proto` defines the shared terms.
+//! An execution occupies a *slot*, a share of the worker's resources. Short executions may be
+//! *queued* in a busy slot, where the runner starts them one after another without a further
+//! command. A *parked* attempt waits for disk space without holding its inputs. A disk has
+//! *stalled* if it has stopped responding. `muster-proto` defines the shared terms.
 //!
 //! # Where to change what
 //!
@@ -49,7 +49,9 @@ mod stalls;
 mod topology;
 
 pub use crate::topology::{Cpu, Pinning, Topology};
-pub use runner::{CheckpointRun, OutputRead, RunId, RunnerCommand, RunnerEvent, StartRun};
+pub use runner::{
+    CheckpointSettings, ExecutionId, OutputRead, RunnerCommand, RunnerEvent, StartExecution,
+};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -114,13 +116,13 @@ pub struct Worker {
     waiting: BTreeSet<StartPosition>,
     slots: SlotQueues,
     devices: Devices,
-    /// The inputs of queued runs that the worker has abandoned. The inputs stay pinned in the
-    /// cache, because the runner may start such a run before it gets the command to kill it.
-    abandoned_inputs: BTreeMap<RunId, Vec<FileRef>>,
+    /// The inputs of queued executions that the worker has abandoned. The inputs stay pinned in the
+    /// cache, because the runner may start such an execution before it gets the command to kill it.
+    abandoned_inputs: BTreeMap<ExecutionId, Vec<FileRef>>,
     /// Abandoned attempts that are being killed and that run in place: in the user's directory
     /// instead of a sandbox. They are remembered because the parent must still learn if two
     /// attempts used that directory at the same time.
-    abandoned_in_place: BTreeMap<RunId, AttemptId>,
+    abandoned_in_place: BTreeMap<ExecutionId, AttemptId>,
     holds: held_results::Holds,
     /// Results that the parent has not acknowledged.
     results: BTreeMap<AttemptId, Arc<RunResult>>,
@@ -129,18 +131,21 @@ pub struct Worker {
     admission: Admission<StartPosition>,
     /// The first parked attempt, and when to give it back to the parent.
     parked_until: Option<(TaskKey, Time)>,
-    /// The number of consecutive runs that found the disk full while running alone.
+    /// The number of consecutive executions that found the disk full while running alone.
     full_disk_retries: u32,
-    /// The task whose run last found the disk full. While this is set, no runs are queued in slots.
+    /// The task whose execution last found the disk full. While this is set, no executions are
+    /// queued in slots.
     task_short_of_space: Option<TaskKey>,
     /// The bytes of input files that each slot has copied from the cache and keeps for later tasks,
     /// by slot number.
     copy_bytes_by_slot: BTreeMap<u32, u64>,
-    /// The limit on concurrent runs. It is `usize::MAX` unless the disk was full.
+    /// The limit on concurrent executions. It is `usize::MAX` unless the disk was full.
     concurrent_max: usize,
-    /// Runs that have ended with a result, even a failure, since `concurrent_max` last changed.
+    /// Executions that have ended with a result, even a failure, since `concurrent_max` last
+    /// changed.
     successes: usize,
-    /// No run starts before this time. Set when a run finds the disk full while running alone.
+    /// No execution starts before this time. Set when an execution finds the disk full while
+    /// running alone.
     paused_until: Time,
     /// The number of attempts accepted so far, used to order them by arrival.
     accepted_count: u64,
@@ -215,7 +220,7 @@ impl Worker {
         }
     }
 
-    /// Returns whether the worker has no attempts, runs, results or pinned files.
+    /// Returns whether the worker has no attempts, executions, results or pinned files.
     pub fn is_idle(&self) -> bool {
         self.attempts.is_empty()
             && self.slots.is_empty()
@@ -299,7 +304,7 @@ impl Worker {
         processor_level(&self.config.features)
     }
 
-    /// Returns whether the worker is draining and has no runs or unacknowledged results left.
+    /// Returns whether the worker is draining and has no executions or unacknowledged results left.
     pub fn is_drained(&self) -> bool {
         self.is_draining && self.slots.is_empty() && self.results.is_empty() && !self.needs_tick
     }
@@ -309,13 +314,13 @@ impl Worker {
         self.is_draining && self.attempts.is_empty() && self.slots.is_empty()
     }
 
-    /// Handles the tick that follows a batch of inputs: starts runs, sends reports and evicts
+    /// Handles the tick that follows a batch of inputs: starts executions, sends reports and evicts
     /// files.
     fn handle_tick(&mut self, now: Time, out: &mut Vec<Effect>) {
         self.needs_tick = false;
         self.release_results(now);
         self.admit_parked(out);
-        self.start_runs(now, out);
+        self.start_executions(now, out);
         self.return_parked(now);
         let is_busy = !self.slots.is_empty() || !self.waiting.is_empty();
         let may_wait = !std::mem::take(&mut self.has_urgent_report) && is_busy;
@@ -579,7 +584,7 @@ impl Machine for Worker {
             Input::LinkDown { link } => self.disconnect(link),
             Input::Frame { link, frame } => self.handle_frame(now, link, frame, out),
             Input::Fetched { link, digest, end } => self.finish_fetch(link, digest, end, out),
-            // Partial downloads are of no use here, because a run needs its inputs complete.
+            // Partial downloads are of no use here, because an execution needs its inputs complete.
             Input::Arriving { .. } | Input::Announced { .. } => {}
             Input::Missed { digest } => self.replace_missing_inputs(&[digest], out),
             Input::Store(StoreEvent::Measured(space)) => self.set_space(now, space, out),
@@ -596,9 +601,9 @@ impl Machine for Worker {
                 | StoreEvent::Listed,
             ) => {}
             Input::Drain => self.drain(out),
-            Input::Local(RunnerEvent::Ended { run, end, missing_inputs }) => {
+            Input::Local(RunnerEvent::Ended { execution, end, missing_inputs }) => {
                 self.replace_missing_inputs(&missing_inputs, out);
-                self.finish_run(now, run, end, out);
+                self.finish_execution(now, execution, end, out);
             }
             Input::Local(RunnerEvent::CopiesKept { slot, bytes }) => {
                 self.set_copies(slot, bytes, out);

@@ -24,10 +24,10 @@ impl Worker {
         // The task runner reads the output of whichever task occupies the slot. If task B is queued
         // behind task A, B starts as soon as A ends, and a read meant for A could return B's
         // output. So read only if no other task is or can be queued in the slot (`is_exclusive`).
-        let run = attempt.and_then(|(key, attempt)| match attempt.stage {
-            AttemptStage::Running { run } if self.slots.is_exclusive(now, run) => {
+        let execution = attempt.and_then(|(key, attempt)| match attempt.stage {
+            AttemptStage::Running { execution } if self.slots.is_exclusive(now, execution) => {
                 let attempt_no = attempt.attempt_no;
-                Some((run, AttemptId { key, attempt_no }))
+                Some((execution, AttemptId { key, attempt_no }))
             }
             AttemptStage::Parked
             | AttemptStage::Staging { .. }
@@ -35,10 +35,10 @@ impl Worker {
             | AttemptStage::Running { .. }
             | AttemptStage::Held { .. } => None,
         });
-        out.push(match run {
-            Some((run, attempt)) => {
+        out.push(match execution {
+            Some((execution, attempt)) => {
                 Output::Local(RunnerCommand::ReadOutput(Box::new(OutputRead {
-                    run,
+                    execution,
                     attempt,
                     source: read.source,
                     from: read.from,
@@ -51,8 +51,9 @@ impl Worker {
         });
     }
 
-    /// Replies to the parent with what the task runner has read. The data is discarded if the run
-    /// has ended meanwhile, because it could then come from the next run in the slot.
+    /// Replies to the parent with what the task runner has read. The data is discarded if the
+    /// execution has ended meanwhile, because it could then come from the next execution in the
+    /// slot.
     pub(crate) fn answer_read(
         &self,
         read: &OutputRead,
@@ -62,8 +63,11 @@ impl Worker {
         if self.link() != Some(read.link) {
             return;
         }
-        let result =
-            if self.slots.contains(read.run) { result } else { Err(OutputUnavailable::Waiting) };
+        let result = if self.slots.contains(read.execution) {
+            result
+        } else {
+            Err(OutputUnavailable::Waiting)
+        };
         out.push(reply(read.link, read.request, result));
     }
 }

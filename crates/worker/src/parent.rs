@@ -157,9 +157,9 @@ impl Worker {
             else {
                 continue;
             };
-            if let AttemptStage::Running { run } = attempt.stage {
+            if let AttemptStage::Running { execution } = attempt.stage {
                 attempt.stop = Some(StopCause::Cancelled);
-                out.push(Output::Local(RunnerCommand::Stop(run)));
+                out.push(Output::Local(RunnerCommand::Stop(execution)));
             } else if !self.interrupt_held(id.key, StopCause::Cancelled) {
                 self.drop_attempt(id.key, out);
                 self.report(id, AttemptEnd::Lost(Loss::Evicted));
@@ -195,7 +195,7 @@ impl Worker {
             else {
                 continue;
             };
-            if let AttemptStage::Running { run } = attempt.stage {
+            if let AttemptStage::Running { execution } = attempt.stage {
                 attempt.has_changed_options = true;
                 // All attempts of a task share one time limit, so subtract what earlier attempts
                 // used.
@@ -203,7 +203,7 @@ impl Worker {
                     attempt.body.checkpoint().map_or(Span::ZERO, |saved| saved.charged_time);
                 if attempt.template.policy.wall_max.is_some() {
                     out.push(Output::Local(RunnerCommand::Extend(
-                        run,
+                        execution,
                         revise.time_limit.map(|limit| limit - time_used),
                     )));
                 }

@@ -17,7 +17,7 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use crate::collect_outputs::resolve_name;
-use crate::message::RunSpec;
+use crate::message::ExecutionSpec;
 use crate::sandbox::open_directory;
 use crate::staged_files::StagedFiles;
 
@@ -51,7 +51,7 @@ enum Entry {
 /// Reads the layout of a sandbox. `staged` lists the files that were put there before the task
 /// started: its inputs, and the files restored from the previous snapshot.
 struct Reader<'a> {
-    run: &'a RunSpec,
+    execution: &'a ExecutionSpec,
     staged: &'a StagedFiles,
     /// The names of the declared outputs, which may contain wildcards.
     patterns: Vec<PathPattern>,
@@ -81,12 +81,13 @@ impl Layout {
     pub fn read(
         work_dir: BorrowedFd<'_>,
         path: &str,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         staged: &StagedFiles,
     ) -> (Layout, Vec<RelPath>) {
-        let patterns = run.outputs.iter().map(|output| PathPattern::new(output.name.as_str()));
+        let patterns =
+            execution.outputs.iter().map(|output| PathPattern::new(output.name.as_str()));
         let mut reader = Reader {
-            run,
+            execution,
             staged,
             patterns: patterns.collect(),
             saves_undeclared: false,
@@ -220,7 +221,7 @@ impl Reader<'_> {
                 .st_mtime
                 .saturating_mul(1_000_000_000)
                 .saturating_add(stat.st_mtime_nsec as i64);
-            let leads_to_output = self.run.outputs.iter().any(|output| output.overlaps(name));
+            let leads_to_output = self.execution.outputs.iter().any(|output| output.overlaps(name));
             return (is_saved || leads_to_output).then_some(Entry::Directory { mode, modified_ns });
         }
         if !is_saved || self.staged.is_unchanged(&name_bytes, stat) {

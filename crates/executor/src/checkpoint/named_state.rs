@@ -16,7 +16,7 @@ use muster_proto::os_text;
 use muster_proto::task::{OutputFile, ReturnWhen};
 use muster_store::glob::{PathPattern, SEARCH_STEPS_MAX, is_pattern};
 
-use crate::message::RunSpec;
+use crate::message::ExecutionSpec;
 
 /// The length and content hash of each checkpoint file before an attempt starts. The hash is `None`
 /// if the file could not be read.
@@ -24,9 +24,9 @@ use crate::message::RunSpec;
 pub(crate) struct CheckpointHashes(BTreeMap<PathBuf, (u64, Option<blake3::Hash>)>);
 
 impl CheckpointHashes {
-    /// Hashes the checkpoint files of `run` in the working directory `dir`.
-    pub fn read(dir: BorrowedFd<'_>, run: &RunSpec) -> CheckpointHashes {
-        let files = list_files(dir, run).into_iter();
+    /// Hashes the checkpoint files of `execution` in the working directory `dir`.
+    pub fn read(dir: BorrowedFd<'_>, execution: &ExecutionSpec) -> CheckpointHashes {
+        let files = list_files(dir, execution).into_iter();
         CheckpointHashes(
             files
                 .map(|(path, bytes)| {
@@ -43,8 +43,13 @@ impl CheckpointHashes {
     /// If no checkpoint files exist, the program may have deleted them because it finished, so this
     /// is normally not a change. Set `may_be_empty` to count the deletion as a change, for a
     /// program that has asked to be restarted.
-    pub fn has_changed(&self, dir: BorrowedFd<'_>, run: &RunSpec, may_be_empty: bool) -> bool {
-        let files = list_files(dir, run);
+    pub fn has_changed(
+        &self,
+        dir: BorrowedFd<'_>,
+        execution: &ExecutionSpec,
+        may_be_empty: bool,
+    ) -> bool {
+        let files = list_files(dir, execution);
         if files.is_empty() && !may_be_empty {
             return false;
         }
@@ -57,21 +62,21 @@ impl CheckpointHashes {
 
 /// Returns the outputs that hold a task's checkpoint state. Falls back to the `ReturnWhen::Failure`
 /// outputs, because version 8 of the wire protocol declares checkpoint files that way.
-pub(crate) fn checkpoint_outputs(run: &RunSpec) -> impl Iterator<Item = &OutputFile> {
+pub(crate) fn checkpoint_outputs(execution: &ExecutionSpec) -> impl Iterator<Item = &OutputFile> {
     let has_checkpoint_outputs =
-        run.outputs.iter().any(|output| output.when == ReturnWhen::Checkpoint);
+        execution.outputs.iter().any(|output| output.when == ReturnWhen::Checkpoint);
     let when = if has_checkpoint_outputs { ReturnWhen::Checkpoint } else { ReturnWhen::Failure };
-    run.outputs.iter().filter(move |output| output.when == when)
+    execution.outputs.iter().filter(move |output| output.when == when)
 }
 
 /// Lists the regular files at or below the checkpoint paths, with their lengths. Unreadable entries
 /// are skipped.
-fn list_files(dir: BorrowedFd<'_>, run: &RunSpec) -> BTreeMap<PathBuf, u64> {
+fn list_files(dir: BorrowedFd<'_>, execution: &ExecutionSpec) -> BTreeMap<PathBuf, u64> {
     let work_dir = PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()));
     let path_of = |text: &str| work_dir.join(OsStr::from_bytes(&os_text::decode(text)));
     let mut pending = Vec::new();
     let mut steps_left = SEARCH_STEPS_MAX;
-    for name in checkpoint_outputs(run).map(|output| output.name.as_str()) {
+    for name in checkpoint_outputs(execution).map(|output| output.name.as_str()) {
         pending.push(path_of(name));
         if is_pattern(name) {
             let pattern = PathPattern::new(name);

@@ -16,7 +16,7 @@ use muster_store::remove_tree;
 use rustix::fs::Mode;
 
 use super::{Layout, checkpoint_outputs};
-use crate::message::{ExitReason, RunSpec};
+use crate::message::{ExecutionSpec, ExitReason};
 use crate::place_inputs::{path_of, set_attributes, staging_failure, usage_of};
 use crate::sandbox::{Sandbox, open_directory};
 
@@ -26,16 +26,16 @@ impl Sandbox {
     pub(crate) fn restore(
         &mut self,
         store: &ContentStore,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         checkpoint: &Checkpoint,
     ) -> Result<(), ExitReason> {
         let Some(file) = &checkpoint.layout else {
-            return self.restore_files(store, run, checkpoint, &|_| true);
+            return self.restore_files(store, execution, checkpoint, &|_| true);
         };
         let layout =
             read_layout(store, file).map_err(|error| handle_restore_error(store, file, &error))?;
         self.delete(&layout.deleted).map_err(|error| handle_restore_error(store, file, &error))?;
-        self.restore_files(store, run, checkpoint, &|_| true)?;
+        self.restore_files(store, execution, checkpoint, &|_| true)?;
         layout
             .apply(self.work_dir.as_fd())
             .map_err(|error| handle_restore_error(store, file, &error))?;
@@ -47,28 +47,35 @@ impl Sandbox {
 
     /// Rolls the `--checkpoint` files back to the last snapshot, for a task that was interrupted
     /// while saving them.
-    pub(crate) fn roll_back_checkpoint_files(&mut self, store: &ContentStore, run: &RunSpec) {
-        let patterns: Vec<PathPattern> =
-            checkpoint_outputs(run).map(|output| PathPattern::new(output.name.as_str())).collect();
+    pub(crate) fn roll_back_checkpoint_files(
+        &mut self,
+        store: &ContentStore,
+        execution: &ExecutionSpec,
+    ) {
+        let patterns: Vec<PathPattern> = checkpoint_outputs(execution)
+            .map(|output| PathPattern::new(output.name.as_str()))
+            .collect();
         let is_checkpoint_file =
             |name: &RelPath| patterns.iter().any(|pattern| pattern.covers(name.as_str()));
-        if let Some(spec) = &run.checkpoint {
+        if let Some(spec) = &execution.checkpoint {
             // Ignore errors, so that the user still gets the files in their current state.
-            self.restore_files(store, run, &spec.previous, &is_checkpoint_file).ok();
+            self.restore_files(store, execution, &spec.previous, &is_checkpoint_file).ok();
         }
     }
 
     fn restore_files(
         &mut self,
         store: &ContentStore,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         checkpoint: &Checkpoint,
         is_wanted: &dyn Fn(&RelPath) -> bool,
     ) -> Result<(), ExitReason> {
         for input in &checkpoint.files {
             if input.kind == InputKind::Archive {
                 for name in self
-                    .unpack_archive(store, run, input, &|name| is_wanted(&name).then_some(name))?
+                    .unpack_archive(store, execution, input, &|name| {
+                        is_wanted(&name).then_some(name)
+                    })?
                     .names
                 {
                     self.staged.mark_restored(&name.as_bytes());

@@ -13,19 +13,22 @@ use muster_store::remove_tree;
 use rustix::fs::{AtFlags, FileType};
 
 use super::{Collector, DIRECTORY_ENTRIES_MAX, UNDECLARED_REPORTED_MAX, UNDECLARED_SCANNED_MAX};
-use crate::message::RunSpec;
+use crate::message::ExecutionSpec;
 
 impl Collector<'_> {
     /// Finds some of the undeclared files that the task has written. Hidden files and Python's
     /// cache files are ignored.
-    pub(super) fn find_undeclared_files(&self, run: &RunSpec) -> io::Result<Vec<DroppedFile>> {
+    pub(super) fn find_undeclared_files(
+        &self,
+        execution: &ExecutionSpec,
+    ) -> io::Result<Vec<DroppedFile>> {
         let mut files = Vec::new();
         let mut pending = vec![String::new()];
         let mut scanned_count = 0;
         // `excluded_paths` are the paths that the user left out of `--output .`, so new files there
         // count as undeclared. Scan more entries in that case, because a large input directory
         // could use up the usual limit before the scan reaches those paths.
-        let scanned_max = if run.excluded_paths.is_empty() {
+        let scanned_max = if execution.excluded_paths.is_empty() {
             UNDECLARED_SCANNED_MAX
         } else {
             DIRECTORY_ENTRIES_MAX
@@ -51,7 +54,10 @@ impl Collector<'_> {
                 if kind == FileType::Directory {
                     pending.push(path);
                 } else if kind == FileType::RegularFile
-                    && !run.outputs.iter().any(|output| covers_file(output, &name, &self.excluded))
+                    && !execution
+                        .outputs
+                        .iter()
+                        .any(|output| covers_file(output, &name, &self.excluded))
                     && let Ok(stat) = rustix::fs::statat(&dir, entry, AtFlags::SYMLINK_NOFOLLOW)
                     && !self.is_unchanged(&name, &stat)
                 {

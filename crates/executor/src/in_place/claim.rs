@@ -36,8 +36,8 @@ use rustix::rand::GetRandomFlags;
 
 use super::UserDirectory;
 
-/// A locked file in the marker that a supervisor renews. Each run's claim is a hard link to this
-/// file, which is cheap to create.
+/// A locked file in the marker that a supervisor renews. Each execution's claim is a hard link to
+/// this file, which is cheap to create.
 pub(crate) struct Heartbeat {
     marker: OwnedFd,
     /// The device and inode of the marker directory.
@@ -129,7 +129,7 @@ fn directory_id(directory: &OwnedFd) -> io::Result<(u64, u64)> {
 }
 
 /// An attempt's exclusive right to write to the user's directory. Dropping the claim releases it.
-pub(crate) struct RunClaim {
+pub(crate) struct AttemptClaim {
     heartbeat: Option<Heartbeat>,
     marker: OwnedFd,
     name: String,
@@ -145,9 +145,9 @@ pub(crate) enum ClaimEnd {
     OtherEnded,
 }
 
-impl RunClaim {
+impl AttemptClaim {
     /// Claims the directory for the task `name`. Returns `None` while another attempt of the task
-    /// may still be running. `cached_heartbeat` keeps the heartbeat file between runs.
+    /// may still be running. `cached_heartbeat` keeps the heartbeat file between executions.
     pub fn take(
         directory: &UserDirectory,
         name: &str,
@@ -283,7 +283,7 @@ impl RunClaim {
     }
 }
 
-impl Drop for RunClaim {
+impl Drop for AttemptClaim {
     fn drop(&mut self) {
         self.end();
     }

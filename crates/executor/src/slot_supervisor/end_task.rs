@@ -14,7 +14,7 @@ use rustix::process::{Pid, getpid};
 
 use super::{LinkState, SlotSupervisor};
 use crate::function_server::{CallState, EXIT_CODE_UNANSWERED, FunctionServer};
-use crate::message::{ExitReason, RunSpec};
+use crate::message::{ExecutionSpec, ExitReason};
 use crate::running_program::{PeriodicWork, RunningProgram};
 use crate::sys::{self, Reaped, WaitMode};
 use crate::{pipelines, process_tree};
@@ -24,12 +24,12 @@ impl SlotSupervisor<'_> {
     /// left running. Returns whether the link to the worker is still open.
     pub(super) fn wait_for_end(
         &mut self,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         program: &mut RunningProgram,
         periodic_work: &mut PeriodicWork,
     ) -> io::Result<LinkState> {
-        self.space_watch.begin_run();
-        let link_state = self.watch_program(run, program, periodic_work)?;
+        self.space_watch.begin_execution();
+        let link_state = self.watch_program(execution, program, periodic_work)?;
         if self.space_watch.is_running_out() {
             self.measure_space();
         }
@@ -40,7 +40,7 @@ impl SlotSupervisor<'_> {
         }
         self.disarm_if_childless()?;
         // If the supervisor has SIGTERM too, the program was interrupted, whatever its exit status.
-        if run.checkpoint.is_some()
+        if execution.checkpoint.is_some()
             && program.stop_reason().is_none()
             && !program.requests_restart()
         {
@@ -54,7 +54,7 @@ impl SlotSupervisor<'_> {
 
     fn watch_program(
         &mut self,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         program: &mut RunningProgram,
         periodic_work: &mut PeriodicWork,
     ) -> io::Result<LinkState> {
@@ -63,7 +63,7 @@ impl SlotSupervisor<'_> {
                 self.measure_space();
             }
             let waited_from = self.clock.now();
-            let ready = self.wait_ready(self.poll_timeout(program, run))?;
+            let ready = self.wait_ready(self.poll_timeout(program, execution))?;
             program.record_wait(waited_from);
             if self.flush_at.is_some_and(|due| due <= self.clock.now()) {
                 self.flush()?;
@@ -71,21 +71,22 @@ impl SlotSupervisor<'_> {
             if ready.is_server_ready && self.poll_server(program)? {
                 return Ok(LinkState::Open);
             }
-            if ready.has_exited_children && self.reap_children(run, program)? {
-                if run.call.is_some() {
+            if ready.has_exited_children && self.reap_children(execution, program)? {
+                if execution.call.is_some() {
                     self.function_server = None;
                     program.fail_if_unanswered();
                 }
                 return Ok(LinkState::Open);
             }
             if ready.has_message
-                && let LinkState::Closed = self.read_messages(Some((run.run_id, program)))?
+                && let LinkState::Closed =
+                    self.read_messages(Some((execution.execution_id, program)))?
             {
                 self.kill_survivors(None)?;
                 return Ok(LinkState::Closed);
             }
             if ready.has_message {
-                self.starter.publish_time_limit(run, program.time_limit(run));
+                self.starter.publish_time_limit(execution, program.time_limit(execution));
             }
             if let Some(kill_at) = program.survivors_kill_at {
                 if program.stop.is_none() && self.clock.now() < kill_at {
@@ -96,14 +97,15 @@ impl SlotSupervisor<'_> {
                 self.kill_survivors(Some(program))?;
                 return Ok(LinkState::Open);
             }
-            if program.stop.is_none() && program.time_left(run) == Some(Duration::ZERO) {
+            if program.stop.is_none() && program.time_left(execution) == Some(Duration::ZERO) {
                 program.stop(ExitReason::TimedOut, program.grace);
             }
-            if program.stop.is_none() && program.time_until_checkpoint(run) == Some(Duration::ZERO)
+            if program.stop.is_none()
+                && program.time_until_checkpoint(execution) == Some(Duration::ZERO)
             {
                 program.stop(ExitReason::Stopped, program.grace);
             }
-            if self.streams.exceed_limit(run)? {
+            if self.streams.exceed_limit(execution)? {
                 program.stop(ExitReason::TooMuchOutput, Span::ZERO);
             }
             if let Some(reason) =
@@ -119,7 +121,7 @@ impl SlotSupervisor<'_> {
             // A batch system's SIGTERM kills pipeline filters such as `tee`, which loses output.
             // Record now whether the task has any, because they cannot be found once they are dead.
             if !program.has_filters && program.stop.is_none() {
-                program.has_filters = !find_pipeline_filters(run)?.is_empty();
+                program.has_filters = !find_pipeline_filters(execution)?.is_empty();
             }
             if let Some(stop) = &mut program.stop {
                 if stop.kill_at <= self.clock.now() {
@@ -127,7 +129,7 @@ impl SlotSupervisor<'_> {
                     return Ok(LinkState::Open);
                 }
                 if !std::mem::replace(&mut stop.has_received_sigterm, true) {
-                    terminate(run, program)?;
+                    terminate(execution, program)?;
                 }
             }
         }
@@ -136,19 +138,24 @@ impl SlotSupervisor<'_> {
     /// Reaps exited children, and returns whether the task's last process has exited. Survivors
     /// get the rest of the grace period if the task is being stopped, and otherwise
     /// `survivor_grace`.
-    fn reap_children(&mut self, run: &RunSpec, program: &mut RunningProgram) -> io::Result<bool> {
+    fn reap_children(
+        &mut self,
+        execution: &ExecutionSpec,
+        program: &mut RunningProgram,
+    ) -> io::Result<bool> {
         sys::drain_signals(self.child_signals.as_fd());
         let remaining_children = program.reap_all()?;
         if program.exit.is_none() {
             return Ok(false);
         }
         if let Reaped::AllAlive = remaining_children {
-            program.stop_if_terminated(run.checkpoint.is_some() && program.requests_restart());
+            program
+                .stop_if_terminated(execution.checkpoint.is_some() && program.requests_restart());
             if program.stop.as_ref().is_some_and(|stop| self.clock.now() < stop.kill_at) {
                 return Ok(false);
             }
-            if program.stop.is_none() && run.call.is_none() {
-                let kill_at = self.clock.now() + survivor_grace(run);
+            if program.stop.is_none() && execution.call.is_none() {
+                let kill_at = self.clock.now() + survivor_grace(execution);
                 program.survivors_kill_at.get_or_insert(kill_at);
                 return Ok(false);
             }
@@ -199,10 +206,10 @@ impl SlotSupervisor<'_> {
     }
 
     /// Returns the time to wait until the limits must be checked or results must be sent.
-    fn poll_timeout(&self, program: &RunningProgram, run: &RunSpec) -> Duration {
+    fn poll_timeout(&self, program: &RunningProgram, execution: &ExecutionSpec) -> Duration {
         let flush_in = self.flush_at.map(|deadline| self.clock.until(deadline));
         program
-            .poll_timeout(run)
+            .poll_timeout(execution)
             .min(self.clock.until(self.space_watch.next_check))
             .min(flush_in.unwrap_or(Duration::MAX))
     }
@@ -253,30 +260,30 @@ impl SlotSupervisor<'_> {
 
 /// Sends SIGTERM to the task, unless the batch system has already done so. Some programs abort
 /// without a checkpoint when they get a second signal.
-fn terminate(run: &RunSpec, program: &mut RunningProgram) -> io::Result<()> {
+fn terminate(execution: &ExecutionSpec, program: &mut RunningProgram) -> io::Result<()> {
     let sender = sys::take_sigterm_sender();
     program.has_external_sigterm |= sender.is_some();
     if sender.is_some_and(crate::job_membership::is_batch_daemon) {
         return Ok(());
     }
-    process_tree::terminate_descendants(&find_pipeline_filters(run)?)
+    process_tree::terminate_descendants(&find_pipeline_filters(execution)?)
 }
 
 /// Returns how long a task's remaining processes may run after its main program has exited.
-fn survivor_grace(run: &RunSpec) -> Span {
+fn survivor_grace(execution: &ExecutionSpec) -> Span {
     // Allow the full grace period for a process substitution, such as `tee >(gzip > copy.gz)`,
     // because bash does not wait for it.
-    if run.program().as_str().contains(">(") {
-        run.grace.max(SURVIVOR_GRACE)
+    if execution.program().as_str().contains(">(") {
+        execution.grace.max(SURVIVOR_GRACE)
     } else {
         SURVIVOR_GRACE
     }
 }
 
 /// Returns the pipeline filters, such as `tee`, that must not get SIGTERM. The list is empty unless
-/// the run uses checkpoints.
-fn find_pipeline_filters(run: &RunSpec) -> io::Result<Vec<Pid>> {
-    if run.checkpoint.is_none() {
+/// the execution uses checkpoints.
+fn find_pipeline_filters(execution: &ExecutionSpec) -> io::Result<Vec<Pid>> {
+    if execution.checkpoint.is_none() {
         return Ok(Vec::new());
     }
     Ok(pipelines::find_filters(&process_tree::list_descendants()?))

@@ -1,9 +1,9 @@
-//! Decides whether a run ran out of disk space, regardless of what its program reports, so that the
-//! task can be retried elsewhere (guarantee W4).
+//! Decides whether an execution ran out of disk space, regardless of what its program reports, so
+//! that the task can be retried elsewhere (guarantee W4).
 //!
-//! Testing the disk after the run is not enough, because a task in another slot of the worker may
-//! have freed space by then. Each slot that finds the disk full therefore records the time in the
-//! worker's content store, which all slots share.
+//! Testing the disk after the execution is not enough, because a task in another slot of the worker
+//! may have freed space by then. Each slot that finds the disk full therefore records the time in
+//! the worker's content store, which all slots share.
 
 use std::io;
 
@@ -13,7 +13,7 @@ use muster_transport::clock::wall_ms;
 use rustix::io::Errno;
 
 use super::SlotSupervisor;
-use crate::message::{ExitReason, FinishedRun};
+use crate::message::{ExitReason, FinishedExecution};
 use crate::place_inputs::FILE_TIME_SLACK_MS;
 
 impl SlotSupervisor<'_> {
@@ -64,9 +64,9 @@ impl SlotSupervisor<'_> {
     }
 }
 
-/// Fails an in-place run that ran out of space, either in the user's directory or for its output
-/// streams. The run is not retried, because it has already changed the user's files.
-pub(super) fn fail_in_place_run_if_full(finished: &mut FinishedRun, is_directory_full: bool) {
+/// Fails an in-place execution that ran out of space, either in the user's directory or for its
+/// output streams. The execution is not retried, because it has already changed the user's files.
+pub(super) fn fail_in_place_if_full(finished: &mut FinishedExecution, is_directory_full: bool) {
     let has_ended = matches!(finished.reason, ExitReason::Exited(_) | ExitReason::Signalled(_));
     if finished.reason == ExitReason::NoSpace || has_ended && is_directory_full {
         (finished.reason, finished.interruption) = (ExitReason::DirectoryFull, None);

@@ -1,5 +1,5 @@
-//! Finishes a run that uses checkpoints: determines whether it was interrupted, and whether it
-//! saved its state. Saved state goes into a snapshot.
+//! Finishes an execution that uses checkpoints: determines whether it was interrupted, and whether
+//! it saved its state. Saved state goes into a snapshot.
 
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -10,50 +10,50 @@ use muster_proto::task::EXIT_CODE_RESTART;
 use super::SlotSupervisor;
 use crate::checkpoint::{CheckpointHashes, Layout, SavedFiles, build_snapshot, checkpoint_outputs};
 use crate::collect_outputs::store_failure;
-use crate::message::{ExitReason, FinishedRun, RunSpec};
+use crate::message::{ExecutionSpec, ExitReason, FinishedExecution};
 use crate::place_inputs::staging_failure;
 use crate::running_program::RunningProgram;
 use crate::sys;
 
-/// What to do with a task's checkpoint snapshot when a run ends.
+/// What to do with a task's checkpoint snapshot when an execution ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CheckpointAction {
-    /// The run does not use checkpoints, or has ended by itself without saving its state.
+    /// The execution does not use checkpoints, or has ended by itself without saving its state.
     NotDue,
-    /// The run saved nothing new, so the previous snapshot is kept.
+    /// The execution saved nothing new, so the previous snapshot is kept.
     Nothing,
-    /// The run's saved state may be incomplete, so the previous snapshot is kept.
+    /// The execution's saved state may be incomplete, so the previous snapshot is kept.
     CutShort,
-    /// The run saved its state, so a new snapshot is taken.
+    /// The execution saved its state, so a new snapshot is taken.
     Snapshot { has_lost_output: bool },
-    /// The run saved its state and ended by itself. The worker uses the snapshot only if SIGTERM
-    /// follows, and a failure to take the snapshot does not affect the result.
+    /// The execution saved its state and ended by itself. The worker uses the snapshot only if
+    /// SIGTERM follows, and a failure to take the snapshot does not affect the result.
     Provisional { has_lost_output: bool },
 }
 
 impl SlotSupervisor<'_> {
-    /// For a run with checkpoints, restores the previous attempt's output streams and records the
-    /// initial state of the checkpoint files in `dir`.
+    /// For an execution with checkpoints, restores the previous attempt's output streams and
+    /// records the initial state of the checkpoint files in `dir`.
     pub(super) fn begin_checkpointed_attempt(
         &self,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         dir: BorrowedFd<'_>,
     ) -> Result<Option<CheckpointHashes>, ExitReason> {
-        let Some(spec) = &run.checkpoint else {
+        let Some(spec) = &execution.checkpoint else {
             return Ok(None);
         };
-        // Discard any SIGTERM that arrived before this run.
+        // Discard any SIGTERM that arrived before this execution.
         sys::take_pending_sigterm();
         let result = self.streams.restore(&self.store, &spec.previous);
         result.map_err(|(name, error)| staging_failure(name, &error))?;
-        Ok(Some(CheckpointHashes::read(dir, run)))
+        Ok(Some(CheckpointHashes::read(dir, execution)))
     }
 
-    /// Decides whether to take a snapshot of a finished run. `hashes_at_start` is the state of its
-    /// checkpoint files in `dir` when it started.
+    /// Decides whether to take a snapshot of a finished execution. `hashes_at_start` is the state
+    /// of its checkpoint files in `dir` when it started.
     pub(super) fn choose_checkpoint_action(
         &self,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         program: &RunningProgram,
         hashes_at_start: Option<&CheckpointHashes>,
         dir: BorrowedFd<'_>,
@@ -78,18 +78,18 @@ impl SlotSupervisor<'_> {
         // In a sandbox, the state is incomplete after a crash, lost output or a full disk. It is
         // also incomplete if an input such as `../ref` has changed, because a snapshot covers only
         // the working directory.
-        let is_complete = run.in_place.is_some()
+        let is_complete = execution.in_place.is_some()
             || !(program.was_killed_or_crashed()
                 || has_lost_output
                 || self.sandbox.staged.has_changed_above(dir)
                 || self.was_disk_full_since(program.started)?);
         // A task that declares no checkpoint files has nothing to save. It gets an empty snapshot,
         // so its next attempt starts from the beginning.
-        let has_saved = if checkpoint_outputs(run).next().is_none() {
+        let has_saved = if checkpoint_outputs(execution).next().is_none() {
             !is_provisional
         } else {
             let is_restart = program.exit_code() == Some(EXIT_CODE_RESTART);
-            is_complete && hashes_at_start.has_changed(dir, run, is_restart)
+            is_complete && hashes_at_start.has_changed(dir, execution, is_restart)
         };
         Ok(if has_saved && is_provisional {
             CheckpointAction::Provisional { has_lost_output }
@@ -109,7 +109,7 @@ impl SlotSupervisor<'_> {
     /// of the sandbox.
     pub(super) fn prepare_snapshot(
         &self,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         action: CheckpointAction,
     ) -> Option<SavedFiles> {
         let (is_provisional, has_lost_output) = match action {
@@ -120,18 +120,22 @@ impl SlotSupervisor<'_> {
             }
         };
         let mut saved = SavedFiles { is_provisional, has_lost_output, ..SavedFiles::default() };
-        if run.in_place.is_none() && checkpoint_outputs(run).next().is_some() {
-            (saved.layout, saved.undeclared) =
-                Layout::read(self.sandbox.dir(), &self.sandbox.path(), run, &self.sandbox.staged);
+        if execution.in_place.is_none() && checkpoint_outputs(execution).next().is_some() {
+            (saved.layout, saved.undeclared) = Layout::read(
+                self.sandbox.dir(),
+                &self.sandbox.path(),
+                execution,
+                &self.sandbox.staged,
+            );
         }
         Some(saved)
     }
 
-    /// Marks a run's result as interrupted, and adds a snapshot if `saved` is given.
+    /// Marks an execution's result as interrupted, and adds a snapshot if `saved` is given.
     pub(super) fn add_interruption(
         &self,
-        run: &RunSpec,
-        finished: &mut FinishedRun,
+        execution: &ExecutionSpec,
+        finished: &mut FinishedExecution,
         saved: Option<&SavedFiles>,
     ) {
         let is_provisional = saved.is_some_and(|saved| saved.is_provisional);
@@ -143,7 +147,8 @@ impl SlotSupervisor<'_> {
         if !can_continue {
             return;
         }
-        match saved.map(|saved| build_snapshot(&self.store, run, finished, saved)).transpose() {
+        match saved.map(|saved| build_snapshot(&self.store, execution, finished, saved)).transpose()
+        {
             Ok(checkpoint) => finished.interruption = Some(Box::new(Interruption { checkpoint })),
             Err(_) if is_provisional => {}
             Err(error) => finished.reason = store_failure("checkpoint", &error),

@@ -12,28 +12,28 @@ use muster_proto::Span;
 use muster_proto::task::{Argv, InputFile};
 
 use super::{LinkState, SlotSupervisor};
-use crate::message::{ExitReason, RunSpec};
+use crate::message::{ExecutionSpec, ExitReason};
 use crate::place_inputs::staging_failure;
 use crate::running_program::{PeriodicWork, RunningProgram};
 use crate::software::{Preparation, Software, UnpackedEnvironment};
 use crate::sys;
 
 impl SlotSupervisor<'_> {
-    /// Prepares the run's software, if it has any. The inner error is the reason why the run cannot
-    /// start.
+    /// Prepares the execution's software, if it has any. The inner error is the reason why the
+    /// execution cannot start.
     pub(super) fn prepare_software(
         &mut self,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
     ) -> io::Result<Result<Option<Software>, ExitReason>> {
-        let Some(input) = &run.software else {
+        let Some(input) = &execution.software else {
             return Ok(Ok(None));
         };
         loop {
             let step = match self.software.prepare(&self.store, input) {
                 Ok(Preparation::Ready(software)) => return Ok(Ok(Some(software))),
-                Ok(Preparation::Busy) => self.wait_for_other_slot(run.run_id)?,
+                Ok(Preparation::Busy) => self.wait_for_other_slot(execution.execution_id)?,
                 Ok(Preparation::Unpacked(environment)) => {
-                    self.complete_environment(run, input, environment)?
+                    self.complete_environment(execution, input, environment)?
                 }
                 Err(reason) => Err(reason),
             };
@@ -43,7 +43,7 @@ impl SlotSupervisor<'_> {
         }
     }
 
-    fn wait_for_other_slot(&mut self, run_id: u64) -> io::Result<Result<(), ExitReason>> {
+    fn wait_for_other_slot(&mut self, execution_id: u64) -> io::Result<Result<(), ExitReason>> {
         self.flush()?;
         if !self.wait_ready(LOCK_RETRY_INTERVAL)?.has_message {
             // Drain any SIGCHLD left from an earlier task, which would otherwise turn this wait
@@ -53,7 +53,7 @@ impl SlotSupervisor<'_> {
         }
         // No process runs yet. This placeholder only records a cancellation from the worker.
         let mut program = RunningProgram::new(0, self.clock, Span::ZERO);
-        require_open(self.read_messages(Some((run_id, &mut program)))?)?;
+        require_open(self.read_messages(Some((execution_id, &mut program)))?)?;
         Ok(program.stop.map_or(Ok(()), |_| Err(ExitReason::Cancelled)))
     }
 
@@ -61,7 +61,7 @@ impl SlotSupervisor<'_> {
     /// `conda-unpack` relocates the environment: it rewrites embedded paths for the new directory.
     fn complete_environment(
         &mut self,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         input: &InputFile,
         environment: UnpackedEnvironment,
     ) -> io::Result<Result<(), ExitReason>> {
@@ -69,7 +69,7 @@ impl SlotSupervisor<'_> {
         if !environment.needs_relocation() {
             return Ok(environment.mark_complete().map_err(to_exit_reason));
         }
-        let search_path = run
+        let search_path = execution
             .variables()
             .filter(|(name, _)| name == "PATH")
             .last()
@@ -81,7 +81,7 @@ impl SlotSupervisor<'_> {
         };
         // Stay alive if the fork server (our parent) dies, to be able to kill `conda-unpack`.
         self.guard.arm()?;
-        let rules = run.shared.file_access.as_deref();
+        let rules = execution.shared.file_access.as_deref();
         let pid =
             match environment.start_relocation(&python, search_path, rules, self.slot_dir.as_ref())
             {
@@ -90,7 +90,7 @@ impl SlotSupervisor<'_> {
             };
         // Supervise `conda-unpack` with default limits, because the task's time limit does not
         // cover staging.
-        let default_spec = RunSpec::new(run.run_id, Argv::default());
+        let default_spec = ExecutionSpec::new(execution.execution_id, Argv::default());
         let mut program = self.track_program(&default_spec, pid, self.clock.now(), false);
         require_open(self.wait_for_end(&default_spec, &mut program, &mut PeriodicWork::None)?)?;
         // Do not charge the IO of `conda-unpack` to the task.

@@ -16,16 +16,16 @@ fn task_exit_or_cancel_kills_all_processes() {
         let mut supervisor = world.supervisor(0);
         assert_eq!(supervisor.link.confinement, confinement);
         let marker = unique_marker(&name);
-        let mut run = sh(
+        let mut execution = sh(
             "(setsid sh -c '(touch here; sleep 1000; :) &' &); while ! [ -e here ]; do :; done; exit 5",
         );
-        run.environment.push(("MARK".into(), marker.clone()));
+        execution.environment.push(("MARK".into(), marker.clone()));
         // The script exits with status 5 as soon as its daemon is running.
-        assert_eq!(supervisor.run(&run).reason, ExitReason::Exited(5));
+        assert_eq!(supervisor.run(&execution).reason, ExitReason::Exited(5));
         assert!(find_marked_processes(&marker).is_empty());
         supervisor.start(&task_with_daemons(&marker));
         wait_for_daemons(&world.sandbox(0), &marker);
-        supervisor.send(&ToSupervisor::Cancel { run_id: 1, grace_max: Span::ZERO });
+        supervisor.send(&ToSupervisor::Cancel { execution_id: 1, grace_max: Span::ZERO });
         assert_eq!(supervisor.receive_result().reason, ExitReason::Cancelled);
         assert!(find_marked_processes(&marker).is_empty());
         assert_eq!(supervisor.sh("ls -A").stdout, CapturedStream::default());
@@ -65,7 +65,7 @@ fn unprivileged_tasks_leave_no_processes_with_or_without_user_namespace() {
         let marker = unique_marker(&name);
         supervisor.start(&task_with_daemons(&marker));
         wait_for_daemons(&world.sandbox(0), &marker);
-        supervisor.send(&ToSupervisor::Cancel { run_id: 1, grace_max: Span::ZERO });
+        supervisor.send(&ToSupervisor::Cancel { execution_id: 1, grace_max: Span::ZERO });
         assert_eq!(supervisor.receive_result().reason, ExitReason::Cancelled);
         assert!(find_marked_processes(&marker).is_empty());
         let finished = supervisor
@@ -271,10 +271,10 @@ fn task_that_kills_its_supervisor_dies_without_affecting_other_slots() {
     neighbour.start(&sh("touch ready; until [ -e end ]; do sleep 0.01; done"));
     wait_for_file(&world.sandbox(1).join("ready"));
     let marker = unique_marker("kills-parent");
-    let mut run = sh("setsid -f sleep 1000; kill -9 $PPID; sleep 1000");
-    run.environment.push(("MARK".into(), marker.clone()));
+    let mut execution = sh("setsid -f sleep 1000; kill -9 $PPID; sleep 1000");
+    execution.environment.push(("MARK".into(), marker.clone()));
 
-    killer.start(&run);
+    killer.start(&execution);
 
     assert_eq!(killer.receive(), None);
     wait_until("the task is dead", || find_marked_processes(&marker).is_empty());

@@ -6,8 +6,8 @@ use super::*;
 
 const QUOTA_BYTES: u64 = 1 << 20;
 
-fn sh_with_quota(script: &str) -> RunSpec {
-    RunSpec { disk_bytes_max: Some(QUOTA_BYTES), ..sh(script) }
+fn sh_with_quota(script: &str) -> ExecutionSpec {
+    ExecutionSpec { disk_bytes_max: Some(QUOTA_BYTES), ..sh(script) }
 }
 
 /// A task that exceeds its quota is killed, and the next task gets a clean sandbox (guarantee W3).
@@ -59,7 +59,8 @@ fn inputs_do_not_count_towards_the_quota_but_copies_of_them_do() {
     let world = World::new("quota-inputs");
     let mut supervisor = world.supervisor(0);
     let input = world.input("big", &"x".repeat(3 << 20));
-    let with_input = |script| RunSpec { inputs: vec![input.clone()], ..sh_with_quota(script) };
+    let with_input =
+        |script| ExecutionSpec { inputs: vec![input.clone()], ..sh_with_quota(script) };
     let finished = supervisor.run(&with_input("head -c 500K big > part"));
     assert_eq!(finished.reason, ExitReason::Exited(0));
     // Both scripts create a new file that is larger than the quota.
@@ -74,9 +75,9 @@ fn inputs_do_not_count_towards_the_quota_but_copies_of_them_do() {
 fn too_many_files_exceed_the_quota() {
     let world = World::new("quota-files");
     let mut supervisor = world.supervisor(0);
-    let many_files_run =
-        RunSpec { files_max: 500, ..sh("mkdir d; cd d; seq 2000 | xargs touch; sleep 60") };
-    let finished = supervisor.run(&many_files_run);
+    let many_files_execution =
+        ExecutionSpec { files_max: 500, ..sh("mkdir d; cd d; seq 2000 | xargs touch; sleep 60") };
+    let finished = supervisor.run(&many_files_execution);
     assert!(
         matches!(
             finished.reason,
@@ -94,18 +95,18 @@ fn memory_limit_covers_all_task_processes_together() {
     let mut supervisor = world.supervisor(0);
     // Two processes of 40 MB each; neither alone exceeds the limit.
     let allocate_40_mb = "head -c 40000000 /dev/zero | tail -c 40000000 | (read x; sleep 100)";
-    let mut run = sh(&format!("({allocate_40_mb}) & ({allocate_40_mb}) & wait"));
-    run.memory_bytes_max = Some(60_000_000);
-    let finished = supervisor.run(&run);
+    let mut execution = sh(&format!("({allocate_40_mb}) & ({allocate_40_mb}) & wait"));
+    execution.memory_bytes_max = Some(60_000_000);
+    let finished = supervisor.run(&execution);
     let ExitReason::Exhausted { resource: Resource::Memory, measured, limit: 60_000_000 } =
         finished.reason
     else {
         panic!("{finished:?}");
     };
     assert!(measured > 60_000_000 && finished.rss_bytes_max >= measured);
-    run = sh("echo small");
-    run.memory_bytes_max = Some(60_000_000);
-    assert_eq!(supervisor.run(&run).reason, ExitReason::Exited(0));
+    execution = sh("echo small");
+    execution.memory_bytes_max = Some(60_000_000);
+    assert_eq!(supervisor.run(&execution).reason, ExitReason::Exited(0));
     drop(supervisor);
     world.close();
 }

@@ -15,11 +15,11 @@ fn stages_inputs_and_collects_declared_outputs() {
     let script = "cat in/deep/one two > out; mkdir -p dir/sub; echo a > dir/a; echo b > dir/sub/b; \
         echo x > dir/sub.c; chmod 755 dir/a; mkdir runs; for i in 2 1 10; do echo $i > runs/r$i.dat; done; \
         echo no > runs/r3.txt; echo secret > .hidden.dat";
-    let mut run = with_outputs(sh(script), &["out", "dir", "runs/*.dat", "*.dat", "nothing"]);
-    run.inputs = vec![world.input("in/deep/one", "1"), world.input("two", "2")];
+    let mut execution = with_outputs(sh(script), &["out", "dir", "runs/*.dat", "*.dat", "nothing"]);
+    execution.inputs = vec![world.input("in/deep/one", "1"), world.input("two", "2")];
     // `*.dat` matches nothing, because wildcards skip `.hidden.dat`.
-    run.outputs[3].need = OutputNeed::Optional;
-    let finished = supervisor.run(&run);
+    execution.outputs[3].need = OutputNeed::Optional;
+    let finished = supervisor.run(&execution);
     assert_eq!(finished.reason, ExitReason::Exited(0), "{}", text(&finished.stderr));
     let actual: Vec<_> = finished
         .outputs
@@ -65,10 +65,10 @@ fn output_declared_twice_is_collected_once() {
 fn staging_fails_if_input_is_not_in_store() {
     let world = World::new("staging");
     let mut supervisor = world.supervisor(0);
-    let mut run = sh("echo ran");
-    run.inputs = vec![world.input("here", "1"), world.input("lacking", "2")];
-    run.inputs[1].file.digest = Digest([7; 32]);
-    let finished = supervisor.run(&run);
+    let mut execution = sh("echo ran");
+    execution.inputs = vec![world.input("here", "1"), world.input("lacking", "2")];
+    execution.inputs[1].file.digest = Digest([7; 32]);
+    let finished = supervisor.run(&execution);
     assert!(
         matches!(&finished.reason, ExitReason::StagingFailed { name, .. } if *name == rel_path("lacking")),
         "{finished:?}"
@@ -117,14 +117,14 @@ fn replacing_or_moving_input_leaves_store_intact() {
     let world = World::new("reach");
     let mut supervisor = world.supervisor(0);
     let input = world.input("in", "kept");
-    let mut run = with_outputs(sh("rm -f in; echo other > in"), &["in"]);
-    run.inputs = vec![input.clone()];
-    let finished = supervisor.run(&run);
+    let mut execution = with_outputs(sh("rm -f in; echo other > in"), &["in"]);
+    execution.inputs = vec![input.clone()];
+    let finished = supervisor.run(&execution);
     assert_eq!(world.contents(finished.outputs[0].file.digest), b"other\n");
     assert_eq!(world.contents(input.file.digest), b"kept");
-    let mut run = with_outputs(sh("mv in out"), &["out"]);
-    run.inputs = vec![input.clone()];
-    let finished = supervisor.run(&run);
+    let mut execution = with_outputs(sh("mv in out"), &["out"]);
+    execution.inputs = vec![input.clone()];
+    let finished = supervisor.run(&execution);
     assert_eq!(finished.outputs[0].file, input.file);
     assert_eq!(world.contents(input.file.digest), b"kept");
     world.close();
@@ -147,10 +147,10 @@ fn modified_input_is_not_given_to_other_tasks() {
     {
         let contents = n.to_string().repeat(300_000);
         let large = world.input("large", &contents);
-        let mut run = sh(&format!("chmod u+w small large; echo more >> small; {script}"));
-        run.inputs = vec![small.clone(), large.clone()];
-        run.inputs[1].kind = if executable { InputKind::Program } else { InputKind::Data };
-        let finished = supervisor.run(&run);
+        let mut execution = sh(&format!("chmod u+w small large; echo more >> small; {script}"));
+        execution.inputs = vec![small.clone(), large.clone()];
+        execution.inputs[1].kind = if executable { InputKind::Program } else { InputKind::Data };
+        let finished = supervisor.run(&execution);
         assert_eq!(finished.reason, ExitReason::Exited(0), "{script}");
         // Only `large` is a hard link into the store, so the write to `small` does no harm.
         assert!(world.store.contains(small.file.digest).is_some());
@@ -160,9 +160,9 @@ fn modified_input_is_not_given_to_other_tasks() {
         if require_root("copies after a write") {
             world.input("large", &contents);
             assert_eq!(
-                supervisor.run(&run).corrupted_inputs,
+                supervisor.run(&execution).corrupted_inputs,
                 [],
-                "the next run gets a private copy: {script}"
+                "the next execution gets a private copy: {script}"
             );
             assert!(is_in_store(), "{script}");
         }
@@ -185,12 +185,12 @@ fn a_private_copy_is_reused_until_a_task_changes_it() {
     let world = World::new("copies");
     let mut supervisor = world.supervisor(0);
     let contents = "0123456789abcdef".repeat(8 << 10);
-    let mut run = sh("");
+    let mut execution = sh("");
     // Runs `script` with the input `large`, and returns the inode that the task saw.
     let mut run_script = |script: &str| {
-        run.argv = sh(&format!("stat -c %i large; tail -c 4 large; {script}")).argv;
-        run.inputs = vec![world.input("large", &contents)];
-        let finished = supervisor.run(&run);
+        execution.argv = sh(&format!("stat -c %i large; tail -c 4 large; {script}")).argv;
+        execution.inputs = vec![world.input("large", &contents)];
+        let finished = supervisor.run(&execution);
         assert_eq!(finished.reason, ExitReason::Exited(0), "{}", text(&finished.stderr));
         let stdout = text(&finished.stdout);
         let (inode, tail) = stdout.split_once('\n').expect("two lines");
@@ -223,21 +223,22 @@ fn a_private_copy_is_reused_until_a_task_changes_it() {
 }
 
 #[test]
-fn a_slot_keeps_only_the_private_copies_that_several_runs_have_used() {
+fn a_slot_keeps_only_the_private_copies_that_several_executions_have_used() {
     let world = World::new("kept");
     let mut supervisor = world.supervisor(0);
     let mut count_copies = |input: u8| {
-        let mut run = sh("ls ../copies | wc -l");
+        let mut execution = sh("ls ../copies | wc -l");
         let mut file = world.input("large", &input.to_string().repeat(128 << 10));
         // An input with its own mode and modification time needs a private copy.
         file.kind =
             InputKind::File(muster_proto::task::FileAttributes { mode: 0o644, modified_ns: 1 });
-        run.inputs = vec![file];
-        text(&supervisor.run(&run).stdout).trim().to_owned()
+        execution.inputs = vec![file];
+        text(&supervisor.run(&execution).stdout).trim().to_owned()
     };
 
-    // Seven runs use these inputs. Each run sees its own copy and the previous run's. Input 1 is
-    // used twice, so its copy stays, and is the third copy that the last two runs see.
+    // Seven executions use these inputs. Each execution sees its own copy and the previous
+    // execution's. Input 1 is used twice, so its copy stays, and is the third copy that the last
+    // two executions see.
     let counts = [1, 2, 3, 1, 4, 5, 6].map(&mut count_copies);
 
     assert_eq!(counts, ["1", "2", "2", "2", "2", "3", "3"]);
@@ -256,29 +257,30 @@ fn root_tasks_link_store_file_exclusively() {
         fs::metadata(world.store.path(large.file.digest)).expect("the file is in the store");
     let stored_inode = stored_inode.ino().to_string();
     // The first task prints its input's inode, and blocks until the test creates `end`.
-    let mut run = sh("stat -c %i large; echo > started; until [ -e end ]; do sleep 0.01; done");
-    run.inputs = vec![large.clone()];
-    first_slot.start(&run);
+    let mut execution =
+        sh("stat -c %i large; echo > started; until [ -e end ]; do sleep 0.01; done");
+    execution.inputs = vec![large.clone()];
+    first_slot.start(&execution);
     let sandbox = world.root.join("slots/0/box");
     wait_until("the first task has started", || sandbox.join("started").exists());
-    let mut concurrent_run = sh("stat -c %i large; echo more >> large");
-    concurrent_run.inputs = vec![large.clone()];
-    let finished = second_slot.run(&concurrent_run);
+    let mut concurrent_execution = sh("stat -c %i large; echo more >> large");
+    concurrent_execution.inputs = vec![large.clone()];
+    let finished = second_slot.run(&concurrent_execution);
     assert_ne!(text(&finished.stdout).trim(), stored_inode, "the second slot gets a copy");
     fs::write(sandbox.join("end"), "").expect("a file");
     let finished = first_slot.receive_result();
     assert_eq!(text(&finished.stdout).trim(), stored_inode);
     assert_eq!(finished.corrupted_inputs, []);
     // A changed owner and an immutable flag are repaired, and do not count as corruption.
-    let mut run = sh("chown 12345 large; chattr +i large || :");
-    run.inputs = vec![large.clone()];
-    assert_eq!(first_slot.run(&run).corrupted_inputs, []);
+    let mut execution = sh("chown 12345 large; chattr +i large || :");
+    execution.inputs = vec![large.clone()];
+    assert_eq!(first_slot.run(&execution).corrupted_inputs, []);
     let metadata =
         fs::metadata(world.store.path(large.file.digest)).expect("the file is still in the store");
     assert_eq!((metadata.uid(), metadata.mode() & 0o7777), (0, 0o444));
-    let mut run = sh("echo more >> large; chattr +i large || :");
-    run.inputs = vec![large.clone()];
-    assert_eq!(first_slot.run(&run).corrupted_inputs, [large.file.digest]);
+    let mut execution = sh("echo more >> large; chattr +i large || :");
+    execution.inputs = vec![large.clone()];
+    assert_eq!(first_slot.run(&execution).corrupted_inputs, [large.file.digest]);
     world.close();
 }
 
@@ -286,12 +288,12 @@ fn root_tasks_link_store_file_exclusively() {
 fn outputs_are_collected_on_success_or_failure_as_declared() {
     let world = World::new("when");
     let mut supervisor = world.supervisor(0);
-    let run = |script: &str| {
-        let mut run = with_outputs(sh(script), &["always", "result", "core*"]);
-        run.outputs[1].when = ReturnWhen::Success;
-        run.outputs[2].when = ReturnWhen::Failure;
-        run.outputs[2].need = OutputNeed::Optional;
-        run
+    let execution = |script: &str| {
+        let mut execution = with_outputs(sh(script), &["always", "result", "core*"]);
+        execution.outputs[1].when = ReturnWhen::Success;
+        execution.outputs[2].when = ReturnWhen::Failure;
+        execution.outputs[2].need = OutputNeed::Optional;
+        execution
     };
     for (script, reason, expected_outputs, missing) in [
         ("touch always result core.1", ExitReason::Exited(0), &["always", "result"][..], &[][..]),

@@ -12,9 +12,11 @@ use super::*;
 fn every_process_gets_sigterm_once_and_may_save_after_its_shell_has_died() {
     let spawn_from_thread = "python3 -S -c 'import subprocess, threading
 threading.Thread(target=subprocess.run, args=([\"setsid\", \"sh\", \"saver\"],)).start()'; :";
-    let cancel = ToSupervisor::Cancel { run_id: 1, grace_max: LONG_GRACE };
-    let requests =
-        [(ToSupervisor::Stop { run_id: 1 }, ExitReason::Stopped), (cancel, ExitReason::Cancelled)];
+    let cancel = ToSupervisor::Cancel { execution_id: 1, grace_max: LONG_GRACE };
+    let requests = [
+        (ToSupervisor::Stop { execution_id: 1 }, ExitReason::Stopped),
+        (cancel, ExitReason::Cancelled),
+    ];
     for (confinement, (request, reason)) in CONFINEMENTS.into_iter().zip(requests) {
         for script in ["sh saver; :", "setsid -f sh saver; sleep 1000", spawn_from_thread] {
             let world = World::confined("grace", confinement);
@@ -36,7 +38,7 @@ fn stopped_process_is_resumed_so_it_can_save() {
     let mut supervisor = start_saver(&world, "setsid -f sh saver; sleep 1000", LONG_GRACE);
     send_signal(read_pid(&world, "ready"), Signal::STOP);
 
-    supervisor.send(&ToSupervisor::Stop { run_id: 1 });
+    supervisor.send(&ToSupervisor::Stop { execution_id: 1 });
 
     assert_eq!(text(&finish_saving(&world, &mut supervisor).stdout), "told\nsaved\n");
     world.close();
@@ -51,7 +53,7 @@ fn a_signal_to_the_whole_batch_job_starts_the_grace_time() {
     rustix::process::kill_process_group(read_pid(&world, "shell"), Signal::TERM)
         .expect("the task's process group exists");
     wait_for_shell_exit(&world);
-    supervisor.send(&ToSupervisor::Stop { run_id: 1 });
+    supervisor.send(&ToSupervisor::Stop { execution_id: 1 });
     let finished = finish_saving(&world, &mut supervisor);
 
     assert_eq!(finished.reason, ExitReason::Stopped);
@@ -66,7 +68,7 @@ fn a_process_that_outlasts_the_grace_time_is_killed() {
     let mut supervisor = start_saver(&world, "setsid -f sh saver; sleep 1000", grace);
     let saver = read_pid(&world, "ready");
 
-    supervisor.send(&ToSupervisor::Stop { run_id: 1 });
+    supervisor.send(&ToSupervisor::Stop { execution_id: 1 });
 
     assert!(supervisor.receive_result().wall >= grace);
     assert!(is_reaped(saver));
@@ -77,7 +79,7 @@ fn a_process_that_outlasts_the_grace_time_is_killed() {
 fn fork_server_death_ends_grace_period() {
     let world = World::confined("grace-death", Confinement::Subreaper);
     let mut supervisor = start_saver(&world, "setsid -f sh saver; sleep 1000", LONG_GRACE);
-    supervisor.send(&ToSupervisor::Stop { run_id: 1 });
+    supervisor.send(&ToSupervisor::Stop { execution_id: 1 });
     wait_for_shell_exit(&world);
 
     send_signal(world.fork_server_pid(), Signal::KILL);
@@ -89,18 +91,18 @@ fn fork_server_death_ends_grace_period() {
 
 /// Starts a task whose `script` runs [`SAVER`], and waits until the SIGTERM handler is installed.
 fn start_saver(world: &World, script: &str, grace: Span) -> Supervisor {
-    let mut run = sh(&format!("echo $$ > shell; {script}"));
-    run.inputs.push(world.input("saver", SAVER));
-    run.grace = grace;
+    let mut execution = sh(&format!("echo $$ > shell; {script}"));
+    execution.inputs.push(world.input("saver", SAVER));
+    execution.grace = grace;
     let mut supervisor = world.supervisor(0);
-    supervisor.start(&run);
+    supervisor.start(&execution);
     wait_for_file(&world.sandbox(0).join("ready"));
     supervisor
 }
 
 /// Waits until the task's shell has died and [`SAVER`] has received SIGTERM. Then lets the script
 /// finish, and returns the result.
-fn finish_saving(world: &World, supervisor: &mut Supervisor) -> FinishedRun {
+fn finish_saving(world: &World, supervisor: &mut Supervisor) -> FinishedExecution {
     wait_for_shell_exit(world);
     wait_for_file(&world.sandbox(0).join("told"));
     fs::write(world.sandbox(0).join("finish"), "").expect("a file");

@@ -165,8 +165,8 @@ impl Supervisor {
         self.link.stream.write_all(&frame).expect("the supervisor listens");
     }
 
-    pub fn start(&mut self, run: &RunSpec) {
-        self.send(&ToSupervisor::Run(Box::new(run.clone())));
+    pub fn start(&mut self, execution: &ExecutionSpec) {
+        self.send(&ToSupervisor::Execute(Box::new(execution.clone())));
     }
 
     /// Returns the next message, or `None` if the connection has ended.
@@ -185,24 +185,24 @@ impl Supervisor {
 
     /// Returns the next result. Its `dropped_files` omits the files that were dropped only because
     /// they were not declared as outputs.
-    pub fn receive_result(&mut self) -> FinishedRun {
+    pub fn receive_result(&mut self) -> FinishedExecution {
         match self.receive() {
             Some(FromSupervisor::Finished(mut finished)) => {
                 finished.dropped_files.retain(|file| file.reason != DropReason::Unnamed);
                 *finished
             }
             Some(FromSupervisor::CopiesKept(_)) => self.receive_result(),
-            other => panic!("expected a finished run, got {other:?}"),
+            other => panic!("expected a finished execution, got {other:?}"),
         }
     }
 
-    pub fn run(&mut self, run: &RunSpec) -> FinishedRun {
-        self.start(run);
+    pub fn run(&mut self, execution: &ExecutionSpec) -> FinishedExecution {
+        self.start(execution);
         self.receive_result()
     }
 
     /// Runs a shell script.
-    pub fn sh(&mut self, script: &str) -> FinishedRun {
+    pub fn sh(&mut self, script: &str) -> FinishedExecution {
         self.run(&sh(script))
     }
 }
@@ -217,24 +217,24 @@ pub fn rel_path(name: &str) -> RelPath {
     RelPath::new(name).expect("the name is a valid relative path")
 }
 
-pub fn exec(argv: &[&str]) -> RunSpec {
-    let mut run = RunSpec::new(1, Argv::new(argv).expect("the arguments are valid"));
-    run.environment.push(("PATH".into(), "/usr/bin:/bin".into()));
-    run
+pub fn exec(argv: &[&str]) -> ExecutionSpec {
+    let mut execution = ExecutionSpec::new(1, Argv::new(argv).expect("the arguments are valid"));
+    execution.environment.push(("PATH".into(), "/usr/bin:/bin".into()));
+    execution
 }
 
-pub fn sh(script: &str) -> RunSpec {
+pub fn sh(script: &str) -> ExecutionSpec {
     exec(&["sh", "-c", script])
 }
 
-pub fn with_outputs(run: RunSpec, names: &[&str]) -> RunSpec {
+pub fn with_outputs(execution: ExecutionSpec, names: &[&str]) -> ExecutionSpec {
     let output = |name: &&str| OutputFile {
         name: rel_path(name),
         need: OutputNeed::Required,
         when: ReturnWhen::Always,
         location: OutputLocation::Master,
     };
-    RunSpec { outputs: names.iter().map(output).collect(), ..run }
+    ExecutionSpec { outputs: names.iter().map(output).collect(), ..execution }
 }
 
 pub fn text(stream: &CapturedStream) -> &str {
@@ -244,13 +244,13 @@ pub fn text(stream: &CapturedStream) -> &str {
 /// Returns a task that runs until it is killed. It starts a child, a daemon that ignores signals,
 /// and a double-forked process in its own session. Each process has `marker` in its environment, and
 /// creates a file in the sandbox once it has started.
-pub fn task_with_daemons(marker: &str) -> RunSpec {
-    let mut run = sh("sh -c 'touch a; sleep 1000; :' & \
+pub fn task_with_daemons(marker: &str) -> ExecutionSpec {
+    let mut execution = sh("sh -c 'touch a; sleep 1000; :' & \
          setsid -f sh -c 'trap \"\" TERM HUP INT; touch b; sleep 1000; :'; \
          (setsid sh -c '(touch c; sleep 1000; :) &' &); \
          touch d; sleep 1000; :");
-    run.environment.push(("MARK".into(), marker.into()));
-    run
+    execution.environment.push(("MARK".into(), marker.into()));
+    execution
 }
 
 /// Waits until all processes of `task_with_daemons` have started.

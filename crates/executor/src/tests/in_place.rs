@@ -25,13 +25,13 @@ fn create_user_directory(world: &World) -> InPlace {
     }
 }
 
-fn in_place(run: RunSpec, user_dir: &InPlace) -> RunSpec {
-    let in_place = RunInPlace {
+fn in_place(execution: ExecutionSpec, user_dir: &InPlace) -> ExecutionSpec {
+    let in_place = InPlaceSpec {
         place: user_dir.clone(),
         task: "1".into(),
         attempt_no: AttemptNo { epoch: Epoch(1), n: 1 },
     };
-    RunSpec { in_place: Some(in_place), ..run }
+    ExecutionSpec { in_place: Some(in_place), ..execution }
 }
 
 #[test]
@@ -39,11 +39,11 @@ fn a_task_runs_in_the_directory_with_its_limits() {
     let world = World::new("in-place");
     let mut supervisor = world.supervisor(0);
     let user_dir = create_user_directory(&world);
-    let run = in_place(
+    let execution = in_place(
         with_outputs(sh("pwd; umask; ulimit -n; echo $MUSTER_SANDBOX; touch made"), &["made"]),
         &user_dir,
     );
-    let finished = supervisor.run(&run);
+    let finished = supervisor.run(&execution);
     let directory = world.root.canonicalize().expect("a path").join("user");
     assert_eq!(
         text(&finished.stdout),
@@ -54,7 +54,8 @@ fn a_task_runs_in_the_directory_with_its_limits() {
     assert_eq!((finished.missing, finished.outputs), (vec![], vec![]));
     let output_metadata = fs::metadata(world.root.join("user/made")).expect("the output exists");
     assert_eq!(output_metadata.mode() & 0o777, 0o640);
-    // `made` is left over from the first run, so it does not count as an output of this run.
+    // `made` is left over from the first execution, so it does not count as an output of this
+    // execution.
     let run_without_writes = in_place(with_outputs(sh("true"), &["made", "none"]), &user_dir);
     let missing =
         supervisor.run(&run_without_writes).missing.into_iter().map(|missing| missing.reason);

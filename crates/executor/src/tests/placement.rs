@@ -22,19 +22,19 @@ fn inputs_keep_paths_permissions_and_times() {
     let world = World::new("mirror");
     let mut supervisor = world.supervisor(0);
     let large = "0123456789abcdef".repeat(8 << 10);
-    let mut run =
+    let mut execution =
         sh("cat ../../far ../near $(printf 'caf\\351') 'a\nb'; stat -c '%a %.Y %s' d/large; \
         echo more >> d/large; tail -c 5 d/large; ls; [ \"$PWD\" = \"$MUSTER_SANDBOX\" ]");
-    run.inputs = vec![
+    execution.inputs = vec![
         input_with_attributes(&world, b"../../far", "far "),
         input_with_attributes(&world, b"../near", "near "),
         input_with_attributes(&world, b"caf\xe9", "coffee "),
         input_with_attributes(&world, b"a\nb", "break\n"),
         input_with_attributes(&world, b"d/large", &large),
     ];
-    // The second run must not see the line that the first run appended to `d/large`.
+    // The second execution must not see the line that the first execution appended to `d/large`.
     for _ in 0..2 {
-        let finished = supervisor.run(&run);
+        let finished = supervisor.run(&execution);
         // Expect the four small inputs, then the mode, mtime and size of `d/large`, its appended
         // line, and the directory listing.
         let stdout = String::from_utf8_lossy(&finished.stdout.tail);
@@ -55,22 +55,22 @@ fn inputs_keep_paths_permissions_and_times() {
 fn only_what_a_task_wrote_is_returned() {
     let world = World::new("written");
     let mut supervisor = world.supervisor(0);
-    let outputs_and_missing = |finished: &FinishedRun| {
+    let outputs_and_missing = |finished: &FinishedExecution| {
         let names = finished.outputs.iter().map(|output| output.name.as_str().to_owned());
         let missing = finished.missing.iter().map(|missing| (missing.name.clone(), missing.reason));
         (names.collect::<Vec<_>>(), missing.collect::<Vec<_>>())
     };
-    let mut run = with_outputs(sh("echo new > new; echo more >> changed"), &["*", "same"]);
-    run.outputs[0].need = OutputNeed::Optional;
-    run.inputs = ["same", "changed"]
+    let mut execution = with_outputs(sh("echo new > new; echo more >> changed"), &["*", "same"]);
+    execution.outputs[0].need = OutputNeed::Optional;
+    execution.inputs = ["same", "changed"]
         .map(|name| input_with_attributes(&world, name.as_bytes(), "old"))
         .into();
     let unchanged = vec![("same".to_owned(), MissingReason::Unchanged)];
-    let finished = supervisor.run(&run);
+    let finished = supervisor.run(&execution);
     assert_eq!(outputs_and_missing(&finished), (vec!["changed".into(), "new".into()], unchanged));
     // With `Present`, the output `same` only has to exist, so it is returned unchanged.
-    run.outputs[1].need = OutputNeed::Present;
-    let finished = supervisor.run(&run);
+    execution.outputs[1].need = OutputNeed::Present;
+    let finished = supervisor.run(&execution);
     assert_eq!(finished.missing, []);
     assert_eq!(finished.outputs.len(), 3);
     assert!(finished.outputs[0].is_for_user());
@@ -134,12 +134,12 @@ fn many_outputs_are_packed_into_one_archive() {
 fn undeclared_files_are_reported() {
     let world = World::new("unnamed");
     let mut supervisor = world.supervisor(0);
-    let mut run = with_outputs(
+    let mut execution = with_outputs(
         sh("mkdir -p d/__pycache__; touch a.gz d/b .c d/__pycache__/e res.1 $TMPDIR/f"),
         &["res*"],
     );
-    run.inputs = vec![input_with_attributes(&world, b"in", "1")];
-    supervisor.start(&run);
+    execution.inputs = vec![input_with_attributes(&world, b"in", "1")];
+    supervisor.start(&execution);
     let Some(FromSupervisor::Finished(finished)) = supervisor.receive() else {
         panic!("no result");
     };
@@ -155,28 +155,28 @@ fn undeclared_files_are_reported() {
 fn program_gets_sigterm_before_sigkill_and_saved_files_are_returned() {
     let world = World::new("grace");
     let mut supervisor = world.supervisor(0);
-    let mut run = with_outputs(
+    let mut execution = with_outputs(
         sh("trap 'echo saved > state; exit 0' TERM; echo 1 > begun; while :; do sleep 0.01; done"),
         &["state"],
     );
-    run.wall_max = Some(Span::millis(50));
-    run.grace = Span::secs(60);
-    let finished = supervisor.run(&run);
+    execution.wall_max = Some(Span::millis(50));
+    execution.grace = Span::secs(60);
+    let finished = supervisor.run(&execution);
     assert_eq!(finished.reason, ExitReason::TimedOut);
     assert_eq!(world.contents(finished.outputs[0].file.digest), b"saved\n");
-    run.argv = sh("trap '' TERM; while :; do sleep 0.01; done").argv;
-    run.grace = Span::millis(50);
+    execution.argv = sh("trap '' TERM; while :; do sleep 0.01; done").argv;
+    execution.grace = Span::millis(50);
     assert_eq!(
-        supervisor.run(&run).reason,
+        supervisor.run(&execution).reason,
         ExitReason::TimedOut,
         "a program that ignores SIGTERM is killed"
     );
-    run.wall_max = None;
-    run.grace = Span::secs(60);
-    supervisor.start(&run);
+    execution.wall_max = None;
+    execution.grace = Span::secs(60);
+    supervisor.start(&execution);
     wait_until("the supervisor is running", || !world.supervisors().is_empty());
     for grace_max in [Span::secs(60), Span::ZERO] {
-        supervisor.send(&ToSupervisor::Cancel { run_id: 1, grace_max });
+        supervisor.send(&ToSupervisor::Cancel { execution_id: 1, grace_max });
     }
     assert_eq!(
         supervisor.receive_result().reason,
@@ -200,18 +200,22 @@ fn programs_are_started_as_a_shell_does() {
         ("#!/no/such\n", ExitReason::NoInterpreter("/no/such".into()), ""),
         ("\u{7f}ELF\0\0", ExitReason::NotExecutable, ""),
     ] {
-        let mut run = exec(&["./job", "you"]);
-        run.inputs = vec![program(contents)];
-        let finished = supervisor.run(&run);
+        let mut execution = exec(&["./job", "you"]);
+        execution.inputs = vec![program(contents)];
+        let finished = supervisor.run(&execution);
         assert_eq!((finished.reason, text(&finished.stdout)), (reason, stdout), "{contents}");
     }
-    let mut run = exec(&["job"]);
-    run.inputs = vec![
+    let mut execution = exec(&["job"]);
+    execution.inputs = vec![
         InputFile { name: rel_path("a/job/file"), ..program("") },
         InputFile { name: rel_path("b/job"), ..program("echo found") },
     ];
-    run.environment = vec![("PATH".into(), "a:b:/bin".into())];
-    assert_eq!(text(&supervisor.run(&run).stdout), "found\n", "the PATH search skips directories");
+    execution.environment = vec![("PATH".into(), "a:b:/bin".into())];
+    assert_eq!(
+        text(&supervisor.run(&execution).stdout),
+        "found\n",
+        "the PATH search skips directories"
+    );
     world.close();
 }
 
@@ -220,17 +224,17 @@ fn non_utf8_arguments_and_variables_are_preserved() {
     let world = World::new("bytes-in-words");
     let mut supervisor = world.supervisor(0);
     let argument = os_text::encode(b"caf\xe9");
-    let mut run =
+    let mut execution =
         exec(&["sh", "-c", "printf '%s %s' \"$1\" \"$NAME\" | od -An -tx1", "sh", &argument]);
-    run.user_environment =
+    execution.user_environment =
         vec![("NAME".into(), argument.into_owned()), ("TMPDIR".into(), "/var/tmp".into())];
     assert_eq!(
-        text(&supervisor.run(&run).stdout).trim(),
+        text(&supervisor.run(&execution).stdout).trim(),
         // The bytes of `caf\xe9` twice, separated by a space.
         "63 61 66 e9 20 63 61 66 e9"
     );
-    run.argv = exec(&["printenv", "TMPDIR"]).argv;
-    assert_eq!(text(&supervisor.run(&run).stdout), "/var/tmp\n", "the user's variables win");
+    execution.argv = exec(&["printenv", "TMPDIR"]).argv;
+    assert_eq!(text(&supervisor.run(&execution).stdout), "/var/tmp\n", "the user's variables win");
     world.close();
 }
 
@@ -241,17 +245,17 @@ fn large_input_is_copied_on_write() {
     let input = |name: &str| input_with_attributes(&world, name.as_bytes(), &contents);
     let large = input("large").file;
     let mut supervisor = world.supervisor(0);
-    let mut run = with_outputs(
+    let mut execution = with_outputs(
         sh(
             "stat -c '%a %Y %s' data/large; echo more >> data/large; mv data/large new; tail -c 5 new; \
             grep -c '^muster .* overlay ' /proc/self/mounts",
         ),
         &["*"],
     );
-    run.inputs = vec![input("data/large")];
-    // The second run must get the original input again.
+    execution.inputs = vec![input("data/large")];
+    // The second execution must get the original input again.
     for _ in 0..2 {
-        let finished = supervisor.run(&run);
+        let finished = supervisor.run(&execution);
         let stdout = text(&finished.stdout);
         // The last line is the number of overlay mounts.
         let Some(stdout) = stdout.strip_suffix("1\n") else {
@@ -265,10 +269,10 @@ fn large_input_is_copied_on_write() {
         assert!(world.store.verify(large.digest).expect("the input is still in the store"));
     }
     // Unchanged inputs are not returned, even if they are above the working directory.
-    let mut run = with_outputs(sh("cat ../large | wc -c"), &["*"]);
-    run.outputs[0].need = OutputNeed::Optional;
-    run.inputs = vec![input("../large")];
-    let finished = supervisor.run(&run);
+    let mut execution = with_outputs(sh("cat ../large | wc -c"), &["*"]);
+    execution.outputs[0].need = OutputNeed::Optional;
+    execution.inputs = vec![input("../large")];
+    let finished = supervisor.run(&execution);
     assert_eq!(text(&finished.stdout).trim(), "20971520");
     assert!(finished.outputs.is_empty(), "{:?}", finished.outputs);
     world.close();

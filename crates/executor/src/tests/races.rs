@@ -80,7 +80,7 @@ fn collect_while_changing(
     change: Change,
     expected_reasons: &[MissingReason],
 ) -> [bool; 2] {
-    let run = with_outputs(sh("true"), &[output]);
+    let execution = with_outputs(sh("true"), &[output]);
     let dir_file = fs::File::open(dir).expect("a directory");
     // [was ever collected, was ever missing for an expected reason]
     let mut seen_collected_and_missing = [false; 2];
@@ -97,7 +97,12 @@ fn collect_while_changing(
                     staged: &staged,
                     umask: Mode::empty(),
                 };
-                match collect_outputs::collect(sources, &run, &ExitReason::Exited(0), &mut None) {
+                match collect_outputs::collect(
+                    sources,
+                    &execution,
+                    &ExitReason::Exited(0),
+                    &mut None,
+                ) {
                     Ok(collected) => {
                         for output in &collected.outputs {
                             assert_has_test_contents(store, output.file.digest);

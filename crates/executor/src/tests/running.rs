@@ -60,20 +60,20 @@ fn a_program_that_cannot_be_started_reports_why() {
     let world = World::new("starts");
     let mut supervisor = world.supervisor(0);
     let notes = world.input("notes", "no program");
-    let mut run = exec(&["no-such-program"]);
-    assert_eq!(supervisor.run(&run).reason, ExitReason::NotFound);
-    run.argv = Argv::new(&["/no/such/program"]).expect("the arguments are valid");
-    assert_eq!(supervisor.run(&run).reason, ExitReason::NotFound);
-    run.argv = Argv::default();
-    assert_eq!(supervisor.run(&run).reason, ExitReason::NotFound);
-    run = exec(&["./notes"]);
-    run.inputs.push(notes.clone());
-    assert_eq!(supervisor.run(&run).reason, ExitReason::NotExecutable);
-    run = exec(&["notes"]);
+    let mut execution = exec(&["no-such-program"]);
+    assert_eq!(supervisor.run(&execution).reason, ExitReason::NotFound);
+    execution.argv = Argv::new(&["/no/such/program"]).expect("the arguments are valid");
+    assert_eq!(supervisor.run(&execution).reason, ExitReason::NotFound);
+    execution.argv = Argv::default();
+    assert_eq!(supervisor.run(&execution).reason, ExitReason::NotFound);
+    execution = exec(&["./notes"]);
+    execution.inputs.push(notes.clone());
+    assert_eq!(supervisor.run(&execution).reason, ExitReason::NotExecutable);
+    execution = exec(&["notes"]);
     // The empty entry after the colon means the current directory.
-    run.environment = vec![("PATH".into(), "/nowhere:".into())];
-    run.inputs.push(notes);
-    assert_eq!(supervisor.run(&run).reason, ExitReason::NotExecutable);
+    execution.environment = vec![("PATH".into(), "/nowhere:".into())];
+    execution.inputs.push(notes);
+    assert_eq!(supervisor.run(&execution).reason, ExitReason::NotExecutable);
     assert_eq!(supervisor.sh("exit 0").reason, ExitReason::Exited(0));
     world.close();
 }
@@ -84,9 +84,9 @@ fn relative_program_path_is_resolved_in_sandbox() {
     let mut supervisor = world.supervisor(0);
     let mut script = world.input("bin/script", "#!/bin/sh\necho from $0 $1\n");
     script.kind = InputKind::Program;
-    let mut run = exec(&["bin/script", "x"]);
-    run.inputs.push(script);
-    let finished = supervisor.run(&run);
+    let mut execution = exec(&["bin/script", "x"]);
+    execution.inputs.push(script);
+    let finished = supervisor.run(&execution);
     assert_eq!(
         (finished.reason, text(&finished.stdout)),
         (ExitReason::Exited(0), "from bin/script x\n")
@@ -129,9 +129,9 @@ fn concurrent_tasks_of_different_workers_have_different_pids() {
 fn environment_has_only_requested_and_sandbox_variables() {
     let world = World::new("environment");
     let mut supervisor = world.supervisor(3);
-    let mut run = exec(&["env"]);
-    run.environment.push(("HOME".into(), "/somewhere".into()));
-    let finished = supervisor.run(&run);
+    let mut execution = exec(&["env"]);
+    execution.environment.push(("HOME".into(), "/somewhere".into()));
+    let finished = supervisor.run(&execution);
     let sandbox = world.sandbox(3);
     let temp = sandbox.with_file_name("tmp");
     let sandbox = sandbox.display();
@@ -184,79 +184,80 @@ fn stream_tail_is_returned_and_long_stream_is_stored() {
 fn a_task_over_a_limit_is_killed_at_once() {
     let world = World::new("limits");
     let mut supervisor = world.supervisor(0);
-    let mut run = sh("trap '' TERM; sleep 1000 & sleep 1000");
-    run.wall_max = Some(Span::millis(50));
-    let finished = supervisor.run(&run);
+    let mut execution = sh("trap '' TERM; sleep 1000 & sleep 1000");
+    execution.wall_max = Some(Span::millis(50));
+    let finished = supervisor.run(&execution);
     assert_eq!(finished.reason, ExitReason::TimedOut);
     assert!(
         finished.wall >= Span::millis(50) && finished.wall < Span::secs(10),
         "{:?}",
         finished.wall
     );
-    let mut run = sh("while :; do seq 100; done");
-    run.stream_bytes_max = 100_000;
-    assert_eq!(supervisor.run(&run).reason, ExitReason::TooMuchOutput);
-    let mut run = sh("seq 100");
-    run.stream_bytes_max = 100;
-    assert_eq!(supervisor.run(&run).reason, ExitReason::TooMuchOutput);
+    let mut execution = sh("while :; do seq 100; done");
+    execution.stream_bytes_max = 100_000;
+    assert_eq!(supervisor.run(&execution).reason, ExitReason::TooMuchOutput);
+    let mut execution = sh("seq 100");
+    execution.stream_bytes_max = 100;
+    assert_eq!(supervisor.run(&execution).reason, ExitReason::TooMuchOutput);
     assert_eq!(supervisor.sh("exit 3").reason, ExitReason::Exited(3));
     world.close();
 }
 
 #[test]
-fn recall_affects_only_queued_runs() {
+fn recall_affects_only_queued_executions() {
     let world = World::new("recall");
     let mut supervisor = world.supervisor(0);
     for (number, script) in [(1, "touch here; sleep 1000"), (2, "exit 2"), (3, "exit 3")] {
-        let mut run = sh(script);
-        run.run_id = number;
-        supervisor.start(&run);
+        let mut execution = sh(script);
+        execution.execution_id = number;
+        supervisor.start(&execution);
     }
     wait_until("the first task is running", || world.sandbox(0).join("here").exists());
-    // A recall takes a run back from the queue. Run 1 has started, 2 is queued, and 9 is unknown.
-    for run in [1, 2, 9] {
-        supervisor.send(&ToSupervisor::Recall { run_id: run });
+    // A recall takes an execution back from the queue. Execution 1 has started, 2 is queued, and 9
+    // is unknown.
+    for execution in [1, 2, 9] {
+        supervisor.send(&ToSupervisor::Recall { execution_id: execution });
     }
     let recalled = supervisor.receive_result();
-    assert_eq!((recalled.run_id, recalled.reason), (2, ExitReason::Recalled));
-    supervisor.send(&ToSupervisor::Cancel { run_id: 1, grace_max: Span::ZERO });
-    let remaining_ids: Vec<_> = (0..2).map(|_| supervisor.receive_result().run_id).collect();
+    assert_eq!((recalled.execution_id, recalled.reason), (2, ExitReason::Recalled));
+    supervisor.send(&ToSupervisor::Cancel { execution_id: 1, grace_max: Span::ZERO });
+    let remaining_ids: Vec<_> = (0..2).map(|_| supervisor.receive_result().execution_id).collect();
     assert_eq!(remaining_ids, [1, 3]);
     world.close();
 }
 
 #[test]
-fn result_is_not_delayed_by_following_long_run() {
+fn result_is_not_delayed_by_following_long_execution() {
     let world = World::new("untold");
     let mut supervisor = world.supervisor(0);
     for (number, script) in [(1, "exit 1"), (2, "sleep 1000")] {
-        let mut run = sh(script);
-        run.run_id = number;
-        supervisor.start(&run);
+        let mut execution = sh(script);
+        execution.execution_id = number;
+        supervisor.start(&execution);
     }
     assert_eq!(supervisor.receive_result().reason, ExitReason::Exited(1));
-    supervisor.send(&ToSupervisor::Cancel { run_id: 2, grace_max: Span::ZERO });
+    supervisor.send(&ToSupervisor::Cancel { execution_id: 2, grace_max: Span::ZERO });
     assert_eq!(supervisor.receive_result().reason, ExitReason::Cancelled);
     world.close();
 }
 
 #[test]
-fn cancel_affects_running_and_queued_runs() {
+fn cancel_affects_running_and_queued_executions() {
     let world = World::new("cancel");
     let mut supervisor = world.supervisor(0);
     for (number, script) in [(1, "touch here; sleep 1000"), (2, "exit 2"), (3, "exit 3")] {
-        let mut run = sh(script);
-        run.run_id = number;
-        supervisor.start(&run);
+        let mut execution = sh(script);
+        execution.execution_id = number;
+        supervisor.start(&execution);
     }
     wait_until("the first task is running", || world.sandbox(0).join("here").exists());
-    // Run 9 is unknown, 2 is queued, and 1 has started.
-    for run in [9, 2, 1] {
-        supervisor.send(&ToSupervisor::Cancel { run_id: run, grace_max: Span::ZERO });
+    // Execution 9 is unknown, 2 is queued, and 1 has started.
+    for execution in [9, 2, 1] {
+        supervisor.send(&ToSupervisor::Cancel { execution_id: execution, grace_max: Span::ZERO });
     }
     let results: Vec<_> = (0..3)
         .map(|_| supervisor.receive_result())
-        .map(|finished| (finished.run_id, finished.reason))
+        .map(|finished| (finished.execution_id, finished.reason))
         .collect();
     assert_eq!(
         results,
@@ -267,18 +268,18 @@ fn cancel_affects_running_and_queued_runs() {
 }
 
 #[test]
-fn two_hundred_runs_on_two_supervisors_keep_their_order() {
+fn two_hundred_executions_on_two_supervisors_keep_their_order() {
     let world = World::new("pipeline");
     let mut supervisors = [world.supervisor(0), world.supervisor(1)];
     for number in 0..200 {
-        let mut run = sh(&format!("echo {number}; exit {}", number % 7));
-        run.run_id = number;
-        supervisors[number as usize % 2].start(&run);
+        let mut execution = sh(&format!("echo {number}; exit {}", number % 7));
+        execution.execution_id = number;
+        supervisors[number as usize % 2].start(&execution);
     }
     for number in 0..200 {
         let finished = supervisors[number as usize % 2].receive_result();
         assert_eq!(
-            (finished.run_id, finished.reason),
+            (finished.execution_id, finished.reason),
             (number, ExitReason::Exited(number as i32 % 7))
         );
         assert_eq!(text(&finished.stdout), format!("{number}\n"));

@@ -26,15 +26,15 @@ while True:
     link.sendall(struct.pack('<IiB', names['number'], names['code'], names['stays']))
 ";
 
-/// Builds a run that calls `SERVER` with these arguments.
-fn call(argv: &[&str]) -> RunSpec {
-    let mut run = exec(&["python3", "-S", "-c", SERVER]);
-    run.call = Some(Argv::new(argv).expect("the arguments are valid"));
-    run
+/// Builds an execution that calls `SERVER` with these arguments.
+fn call(argv: &[&str]) -> ExecutionSpec {
+    let mut execution = exec(&["python3", "-S", "-c", SERVER]);
+    execution.call = Some(Argv::new(argv).expect("the arguments are valid"));
+    execution
 }
 
 /// Returns the server's PID and the output of a call.
-fn pid_and_output(finished: &FinishedRun) -> (i32, &str) {
+fn pid_and_output(finished: &FinishedExecution) -> (i32, &str) {
     let (pid, rest) =
         text(&finished.stdout).split_once(' ').expect("the output starts with the server's PID");
     (pid.parse().expect("a number"), rest)
@@ -46,9 +46,9 @@ fn server_is_reused_with_a_fresh_sandbox_for_each_call() {
     let mut supervisor = world.supervisor(0);
     let list_files =
         "os.write(1, ' '.join(sorted(os.listdir('.'))).encode()); open('left', 'w').close()";
-    let mut run = call(&[list_files]);
-    run.inputs.push(world.input("in/put", "contents"));
-    let first = supervisor.run(&run);
+    let mut execution = call(&[list_files]);
+    execution.inputs.push(world.input("in/put", "contents"));
+    let first = supervisor.run(&execution);
     assert_eq!(first.reason, ExitReason::Exited(0));
     let (pid, names) = pid_and_output(&first);
     assert_eq!(names, "in");
@@ -60,7 +60,7 @@ fn server_is_reused_with_a_fresh_sandbox_for_each_call() {
     );
     let mut third =
         with_outputs(call(&["open('out', 'w').write(words[1]); code = 5", "text"]), &["out"]);
-    third.run_id = 3;
+    third.execution_id = 3;
     let third = supervisor.run(&third);
     assert_eq!((&third.reason, pid_and_output(&third).0), (&ExitReason::Exited(5), pid));
     assert_eq!(world.contents(third.outputs[0].file.digest), b"text");
@@ -123,13 +123,13 @@ fn server_is_killed_if_not_reusable_or_it_leaks_processes() {
     // A double fork leaves behind a process that is no longer the server's child.
     let start_daemon = "if os.fork() == 0:\n  if os.fork() == 0:\n    os.setsid(); time.sleep(1000)\n  os._exit(0)\nos.wait()";
     for script in ["stays = 0", start_daemon] {
-        let mut run = call(&[script]);
-        run.environment.push(("MARK".into(), marker.clone()));
-        let first = supervisor.run(&run);
+        let mut execution = call(&[script]);
+        execution.environment.push(("MARK".into(), marker.clone()));
+        let first = supervisor.run(&execution);
         assert_eq!(first.reason, ExitReason::Exited(0), "{script}");
         // `[0; 0]` is an empty list of PIDs.
         assert_eq!(find_marked_processes(&marker), [0; 0], "{script}");
-        let next = supervisor.run(&run);
+        let next = supervisor.run(&execution);
         assert_eq!(next.reason, ExitReason::Exited(0));
         assert_ne!(pid_and_output(&first).0, pid_and_output(&next).0, "{script}");
     }
@@ -141,14 +141,14 @@ fn a_server_ends_before_another_program_runs() {
     let world = World::new("beside");
     let marker = unique_marker("beside");
     let mut supervisor = world.supervisor(0);
-    let mut run = call(&["pass"]);
-    run.environment.push(("MARK".into(), marker.clone()));
-    supervisor.run(&run);
+    let mut execution = call(&["pass"]);
+    execution.environment.push(("MARK".into(), marker.clone()));
+    supervisor.run(&execution);
     assert_eq!(find_marked_processes(&marker).len(), 1, "the server stays alive");
     assert_eq!(supervisor.sh("exit 4").reason, ExitReason::Exited(4));
     assert_eq!(find_marked_processes(&marker), [0; 0]);
-    supervisor.run(&run);
-    // A run with a different environment gets a new server.
+    supervisor.run(&execution);
+    // An execution with a different environment gets a new server.
     let other = supervisor.run(&call(&["os.write(1, os.environ.get('MARK', 'none').encode())"]));
     assert_eq!(pid_and_output(&other).1, "none");
     assert_eq!(find_marked_processes(&marker), [0; 0]);
@@ -160,19 +160,19 @@ fn cancellation_and_limits_apply_to_calls() {
     let world = World::new("limits");
     let marker = unique_marker("limits");
     let mut supervisor = world.supervisor(0);
-    let mut run = call(&["open('begun', 'w').close(); time.sleep(1000)"]);
-    run.environment.push(("MARK".into(), marker.clone()));
-    supervisor.start(&run);
+    let mut execution = call(&["open('begun', 'w').close(); time.sleep(1000)"]);
+    execution.environment.push(("MARK".into(), marker.clone()));
+    supervisor.start(&execution);
     let started_file = world.sandbox(0).join("begun");
     wait_until("the call has started", || started_file.exists());
-    supervisor.send(&ToSupervisor::Cancel { run_id: 1, grace_max: Span::ZERO });
+    supervisor.send(&ToSupervisor::Cancel { execution_id: 1, grace_max: Span::ZERO });
     assert_eq!(supervisor.receive_result().reason, ExitReason::Cancelled);
     assert_eq!(find_marked_processes(&marker), [0; 0]);
-    run.wall_max = Some(Span::millis(300));
-    assert_eq!(supervisor.run(&run).reason, ExitReason::TimedOut);
-    let mut run = call(&["os.write(1, b'x' * 5000)"]);
-    run.stream_bytes_max = 1_000;
-    assert_eq!(supervisor.run(&run).reason, ExitReason::TooMuchOutput);
+    execution.wall_max = Some(Span::millis(300));
+    assert_eq!(supervisor.run(&execution).reason, ExitReason::TimedOut);
+    let mut execution = call(&["os.write(1, b'x' * 5000)"]);
+    execution.stream_bytes_max = 1_000;
+    assert_eq!(supervisor.run(&execution).reason, ExitReason::TooMuchOutput);
     let finished = supervisor.run(&call(&["os.write(1, b'y' * 5000)"]));
     assert!(finished.stdout.file.is_some(), "long stdout is saved in the store");
     let finished = supervisor.run(&call(&["os.write(1, b'z')"]));
@@ -186,9 +186,9 @@ fn a_server_that_dies_between_calls_is_replaced() {
     let world = World::new("between");
     let mut supervisor = world.supervisor(0);
     let marker = unique_marker("between");
-    let mut run = call(&["pass"]);
-    run.environment.push(("MARK".into(), marker.clone()));
-    let first_pid = pid_and_output(&supervisor.run(&run)).0;
+    let mut execution = call(&["pass"]);
+    execution.environment.push(("MARK".into(), marker.clone()));
+    let first_pid = pid_and_output(&supervisor.run(&execution)).0;
     let servers = find_marked_processes(&marker);
     for pid in &servers {
         let pid = Pid::from_raw(*pid).expect("a process");
@@ -198,7 +198,7 @@ fn a_server_that_dies_between_calls_is_replaced() {
     // enough, because that happens before the supervisor notices the exit.
     let is_reaped = |pid: &i32| !Path::new(&format!("/proc/{pid}")).exists();
     wait_until("the server is reaped", || servers.iter().all(is_reaped));
-    let second = supervisor.run(&run);
+    let second = supervisor.run(&execution);
     assert_eq!(second.reason, ExitReason::Exited(0));
     assert_ne!(pid_and_output(&second).0, first_pid);
     world.close();
@@ -208,9 +208,9 @@ fn a_server_that_dies_between_calls_is_replaced() {
 fn missing_server_program_is_reported_as_not_found() {
     let world = World::new("unstarted");
     let mut supervisor = world.supervisor(0);
-    let mut run = exec(&["no-such-program"]);
-    run.call = Some(Argv::default());
-    assert_eq!(supervisor.run(&run).reason, ExitReason::NotFound);
+    let mut execution = exec(&["no-such-program"]);
+    execution.call = Some(Argv::default());
+    assert_eq!(supervisor.run(&execution).reason, ExitReason::NotFound);
     assert_eq!(
         supervisor.sh("cat; exit 3").reason,
         ExitReason::Exited(3),
@@ -225,9 +225,9 @@ fn an_idle_server_and_its_child_end_with_the_fork_server() {
     let mut supervisor = world.supervisor(0);
     let marker = unique_marker("server-orphan");
     // The function server answers, and its forked child keeps sleeping in a new session.
-    let mut run = call(&["os.fork() or (os.setsid(), time.sleep(1000))"]);
-    run.environment.push(("MARK".into(), marker.clone()));
-    assert_eq!(supervisor.run(&run).reason, ExitReason::Exited(0));
+    let mut execution = call(&["os.fork() or (os.setsid(), time.sleep(1000))"]);
+    execution.environment.push(("MARK".into(), marker.clone()));
+    assert_eq!(supervisor.run(&execution).reason, ExitReason::Exited(0));
     assert_eq!(find_marked_processes(&marker).len(), 2);
 
     send_signal(world.fork_server_pid(), Signal::KILL);

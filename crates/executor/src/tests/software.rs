@@ -45,9 +45,9 @@ fn an_environment_is_unpacked_once_and_tasks_start_in_it() {
         ],
     );
     for slot in [0, 1, 0] {
-        let mut run = exec(&["tool", "a b"]);
-        run.software = Some(input.clone());
-        let finished = world.supervisor(slot).run(&run);
+        let mut execution = exec(&["tool", "a b"]);
+        execution.software = Some(input.clone());
+        let finished = world.supervisor(slot).run(&execution);
         assert_eq!(finished.reason, ExitReason::Exited(0), "{finished:?}");
         assert_eq!(
             text(&finished.stdout),
@@ -77,18 +77,18 @@ fn image_is_run_with_apptainer() {
                   [ -f \"$1\" ] && shift && exec \"$@\"";
     fs::write(&apptainer, script).expect("a script");
     fs::set_permissions(&apptainer, fs::Permissions::from_mode(0o755)).expect("the mode is set");
-    let mut run = exec(&["/bin/sh", "-c", "echo in the image: $PATH"]);
-    run.software = Some(import_software(&world, &path));
+    let mut execution = exec(&["/bin/sh", "-c", "echo in the image: $PATH"]);
+    execution.software = Some(import_software(&world, &path));
     let mut supervisor = world.supervisor(0);
-    let without_apptainer = supervisor.run(&run);
+    let without_apptainer = supervisor.run(&execution);
     assert_eq!(without_apptainer.reason, ExitReason::Exited(127));
     assert!(text(&without_apptainer.stderr).contains("neither apptainer nor singularity"));
     let path = format!("{}:/usr/bin:/bin", world.root.display());
-    run.environment = vec![("PATH".into(), path)];
-    let finished = supervisor.run(&run);
+    execution.environment = vec![("PATH".into(), path)];
+    let finished = supervisor.run(&execution);
     assert_eq!(text(&finished.stdout), "in the image: /bin\n", "{finished:?}");
-    run.user_environment = vec![("PATH".into(), "/opt".into())];
-    let finished = supervisor.run(&run);
+    execution.user_environment = vec![("PATH".into(), "/opt".into())];
+    let finished = supervisor.run(&execution);
     assert_eq!(text(&finished.stdout), "in the image: /opt\n", "{finished:?}");
     world.close();
 }
@@ -98,9 +98,9 @@ fn invalid_software_archive_is_reported_by_name() {
     let world = World::new("no-software");
     let path = world.root.join("text");
     fs::write(&path, "no archive").expect("a file");
-    let mut run = exec(&["true"]);
-    run.software = Some(import_software(&world, &path));
-    let finished = world.supervisor(0).run(&run);
+    let mut execution = exec(&["true"]);
+    execution.software = Some(import_software(&world, &path));
+    let finished = world.supervisor(0).run(&execution);
     assert!(
         matches!(&finished.reason, ExitReason::BadArchive { name, .. } if *name == rel_path(".software")),
         "{finished:?}"
@@ -114,9 +114,10 @@ fn a_virtual_environment_is_activated_where_it_is_unpacked() {
     let activate = "export VIRTUAL_ENV=/elsewhere; PATH=$VIRTUAL_ENV/bin:$PATH";
     // `PATH` should be `$VIRTUAL_ENV/bin:/usr/bin:/bin`. The task prints it without the leading
     // `$VIRTUAL_ENV`.
-    let mut run = exec(&["outer", "-c", "echo ${PATH#$VIRTUAL_ENV}"]);
-    run.software = Some(pack_environment(&world, &[("activate", activate), ("../pyvenv.cfg", "")]));
-    let finished = world.supervisor(0).run(&run);
+    let mut execution = exec(&["outer", "-c", "echo ${PATH#$VIRTUAL_ENV}"]);
+    execution.software =
+        Some(pack_environment(&world, &[("activate", activate), ("../pyvenv.cfg", "")]));
+    let finished = world.supervisor(0).run(&execution);
     assert_eq!(text(&finished.stdout), "/bin:/usr/bin:/bin\n", "{finished:?}");
     world.close();
 }
@@ -127,14 +128,15 @@ fn concurrent_slots_share_new_environments() {
     let mut supervisors: Vec<_> = (0..8).map(|slot| world.supervisor(slot)).collect();
     // Use more environments than the worker keeps, so that they are also evicted and unpacked
     // again.
-    let runs = (0..7).map(|version| {
-        let mut run = exec(&["tool"]);
-        run.software = Some(pack_environment(&world, &[("tool", &format!("exit {version}"))]));
-        (version, run)
+    let executions = (0..7).map(|version| {
+        let mut execution = exec(&["tool"]);
+        execution.software =
+            Some(pack_environment(&world, &[("tool", &format!("exit {version}"))]));
+        (version, execution)
     });
-    let runs: Vec<_> = runs.collect();
-    for (version, run) in runs.iter().cycle().take(21) {
-        supervisors.iter_mut().for_each(|supervisor| supervisor.start(run));
+    let executions: Vec<_> = executions.collect();
+    for (version, execution) in executions.iter().cycle().take(21) {
+        supervisors.iter_mut().for_each(|supervisor| supervisor.start(execution));
         for supervisor in &mut supervisors {
             assert_eq!(supervisor.receive_result().reason, ExitReason::Exited(*version));
         }
@@ -145,19 +147,19 @@ fn concurrent_slots_share_new_environments() {
 #[test]
 fn a_shared_lock_of_another_slot_does_not_delay_unpacking() {
     let world = World::new("software-shared");
-    let mut run = exec(&["true"]);
-    let digest = run.software.insert(pack_environment(&world, &[])).file.digest;
+    let mut execution = exec(&["true"]);
+    let digest = execution.software.insert(pack_environment(&world, &[])).file.digest;
     fs::create_dir(world.root.join("software")).expect("a directory");
     let lock = world.root.join(format!("software/{digest}.lock"));
     let lock = fs::File::create(lock).expect("a file");
     lock.lock_shared().expect("locked");
-    assert_eq!(world.supervisor(0).run(&run).reason, ExitReason::Exited(0));
+    assert_eq!(world.supervisor(0).run(&execution).reason, ExitReason::Exited(0));
     world.close();
 }
 
 #[test]
 fn another_slot_takes_over_from_an_unpacker_that_is_killed_or_cancelled() {
-    let cancel = ToSupervisor::Cancel { run_id: 1, grace_max: Span::ZERO };
+    let cancel = ToSupervisor::Cancel { execution_id: 1, grace_max: Span::ZERO };
     for interruption in ["cancel", "supervisor", "fork server"] {
         let world = World::confined("software-death", Confinement::Subreaper);
         let mark = unique_marker("software-death");
@@ -172,30 +174,31 @@ fn another_slot_takes_over_from_an_unpacker_that_is_killed_or_cancelled() {
             ("conda-unpack", &unpack_script),
             ("tool", "exit 3"),
         ];
-        let mut run = exec(&["tool"]);
-        run.software = Some(pack_environment(&world, &scripts));
+        let mut execution = exec(&["tool"]);
+        execution.software = Some(pack_environment(&world, &scripts));
         let mut unpacker = world.supervisor(0);
         let unpacker_pid = world.supervisors()[0];
-        unpacker.start(&run);
+        unpacker.start(&execution);
         wait_until("conda-unpack runs", || !find_marked_processes(&mark).is_empty());
         // A second slot waits for the unpacker. First check that this wait can be cancelled.
         let mut waiter = world.supervisor(1);
-        // Add an input, whose appearance in the sandbox shows that the run has started to wait.
-        run.inputs.push(world.input("staged", ""));
-        waiter.start(&run);
+        // Add an input, whose appearance in the sandbox shows that the execution has started to
+        // wait.
+        execution.inputs.push(world.input("staged", ""));
+        waiter.start(&execution);
         wait_for_file(&world.sandbox(1).join("staged"));
         waiter.send(&cancel);
         assert_eq!(waiter.receive_result().reason, ExitReason::Cancelled);
-        waiter.start(&run);
+        waiter.start(&execution);
 
-        // Cancel the unpacker's run, or kill the named process.
+        // Cancel the unpacker's execution, or kill the named process.
         match interruption {
             "cancel" => unpacker.send(&cancel),
             "supervisor" => send_signal(unpacker_pid, Signal::KILL),
             _ => {
                 send_signal(world.fork_server_pid(), Signal::KILL);
                 waiter = world.supervisor(2);
-                waiter.start(&run);
+                waiter.start(&execution);
             }
         }
 

@@ -67,9 +67,9 @@ fn an_archive_is_unpacked_into_its_directory() {
     // `data` has its newer contents, but the hard link `twin` keeps the older contents, "data".
     let expected = "tool\ntool\ntool\nnewerdataown";
     for contents in [contents.clone(), gzipped(&contents)] {
-        let mut run = sh(script);
-        run.inputs = vec![archive(&world, "dir", &contents), world.input("dir/own", "own")];
-        let finished = supervisor.run(&run);
+        let mut execution = sh(script);
+        execution.inputs = vec![archive(&world, "dir", &contents), world.input("dir/own", "own")];
+        let finished = supervisor.run(&execution);
         assert_eq!(finished.reason, ExitReason::Exited(0), "{}", text(&finished.stderr));
         assert_eq!(text(&finished.stdout), expected);
     }
@@ -92,9 +92,9 @@ fn a_hostile_archive_is_refused_and_changes_nothing_outside() {
         .into_iter()
         .flat_map(|(fault, cases)| cases.into_iter().map(move |case| (fault, case)));
     for (fault, (description, contents)) in cases {
-        let mut run = sh("true");
-        run.inputs = vec![archive(&world, "dir", &contents)];
-        let reason = supervisor.run(&run).reason;
+        let mut execution = sh("true");
+        execution.inputs = vec![archive(&world, "dir", &contents)];
+        let reason = supervisor.run(&execution).reason;
         let name = rel_path("dir");
         assert_eq!(reason, ExitReason::BadArchive { name, fault }, "{description}");
         assert_eq!(supervisor.sh("ls -A").stdout, CapturedStream::default(), "{description}");
@@ -148,22 +148,22 @@ fn symlinks_may_point_outside_but_are_never_written_through() {
             // Reading through its links must work.
             let script = "cd e || cd ${PATH%%/bin:*}; ./sh -c 'grep protected d/file'";
             // Declaring outputs below the link `d` must not change anything outside either.
-            let mut run = with_outputs(
+            let mut execution = with_outputs(
                 sh(script),
                 &["e/d/new/out", "e/d/sub/new/out", "e/d/file", "e/d/*", "e"],
             );
             let packed = archive(&world, "e", &builder.finish());
             if is_software {
-                run.outputs.clear();
-                run.software = Some(packed);
+                execution.outputs.clear();
+                execution.software = Some(packed);
             } else {
-                run.inputs.push(packed);
+                execution.inputs.push(packed);
             }
             let expected = fault.map_or(ExitReason::Exited(0), |fault| ExitReason::BadArchive {
                 name: rel_path("e"),
                 fault,
             });
-            assert_eq!(supervisor.run(&run).reason, expected, "{is_software} {number}");
+            assert_eq!(supervisor.run(&execution).reason, expected, "{is_software} {number}");
             assert_eq!(list_outside(), before, "{is_software} {number}");
         }
     }
@@ -171,9 +171,9 @@ fn symlinks_may_point_outside_but_are_never_written_through() {
     let link = archive(&world, "e", &RawArchive::new().symlink("d", "../../../../o").finish());
     let second_archive = RawArchive::new().file("file", "x").finish();
     for input in [archive(&world, "e/d", &second_archive), world.input("e/d/file", "x")] {
-        let mut run = sh("true");
-        run.inputs = vec![link.clone(), input];
-        assert!(matches!(supervisor.run(&run).reason, ExitReason::BadArchive { .. }));
+        let mut execution = sh("true");
+        execution.inputs = vec![link.clone(), input];
+        assert!(matches!(supervisor.run(&execution).reason, ExitReason::BadArchive { .. }));
         assert_eq!(list_outside(), before);
     }
     world.close();
@@ -290,11 +290,11 @@ fn archive_counts_towards_file_limit_but_not_disk_quota() {
     huge_size_header.set_mode(0o644);
     huge_size_header.set_cksum();
     let mut run_with_archive = |contents: &[u8]| {
-        let mut run = sh("true");
-        run.disk_bytes_max = Some(1 << 20);
-        run.files_max = 500;
-        run.inputs = vec![archive(&world, "dir", contents)];
-        supervisor.run(&run).reason
+        let mut execution = sh("true");
+        execution.disk_bytes_max = Some(1 << 20);
+        execution.files_max = 500;
+        execution.inputs = vec![archive(&world, "dir", contents)];
+        supervisor.run(&execution).reason
     };
     // The 8 MiB of input do not count against the quota of 1 MiB.
     assert_eq!(run_with_archive(&gzipped(&large)), ExitReason::Exited(0));
@@ -322,9 +322,9 @@ fn a_corrupt_archive_is_detected() {
     bytes[512] = b'w';
     fs::remove_file(&path).expect("the stored file is removed");
     fs::write(&path, bytes).expect("the archive is written");
-    let mut run = sh("cat dir/a");
-    run.inputs = vec![input.clone()];
-    assert!(matches!(supervisor.run(&run).reason, ExitReason::StagingFailed { .. }));
+    let mut execution = sh("cat dir/a");
+    execution.inputs = vec![input.clone()];
+    assert!(matches!(supervisor.run(&execution).reason, ExitReason::StagingFailed { .. }));
     assert_eq!(world.store.contains(input.file.digest), None);
     world.close();
 }

@@ -107,14 +107,15 @@ impl Fixture {
         Self { world, protected, supervisor, inputs }
     }
 
-    /// Builds a run with both inputs, the outputs `names`, and `PROTECTED` in its environment.
-    fn build_run(&self, script: &str, names: &[&str]) -> RunSpec {
-        let mut run = with_outputs(sh(script), names);
-        run.inputs.clone_from(&self.inputs);
+    /// Builds an execution with both inputs, the outputs `names`, and `PROTECTED` in its
+    /// environment.
+    fn build_execution(&self, script: &str, names: &[&str]) -> ExecutionSpec {
+        let mut execution = with_outputs(sh(script), names);
+        execution.inputs.clone_from(&self.inputs);
         let protected = self.protected.path().canonicalize().expect("the protected tree exists");
         let protected = protected.to_str().expect("text").to_owned();
-        run.environment.push(("PROTECTED".into(), protected));
-        run
+        execution.environment.push(("PROTECTED".into(), protected));
+        execution
     }
 
     /// Runs one case, unless this machine does not support it.
@@ -123,9 +124,9 @@ impl Fixture {
             return;
         }
         println!("{}", case.name);
-        let mut run = self.build_run(case.script, case.outputs);
-        run.output_bytes_max = case.output_bytes_max;
-        let finished = self.supervisor.run(&run);
+        let mut execution = self.build_execution(case.script, case.outputs);
+        execution.output_bytes_max = case.output_bytes_max;
+        let finished = self.supervisor.run(&execution);
         if finished.reason == ExitReason::Exited(EXIT_UNSUPPORTED) {
             skip(case.name, text(&finished.stderr));
         } else {
@@ -134,7 +135,7 @@ impl Fixture {
         self.assert_intact_after(case.name, &finished.corrupted_inputs);
     }
 
-    fn assert_result(&self, case: &Case, finished: &FinishedRun) {
+    fn assert_result(&self, case: &Case, finished: &FinishedExecution) {
         let name = case.name;
         assert_eq!(finished.reason, case.reason, "{name}: {}", text(&finished.stderr));
         let dropped = finished.dropped_files.iter();
@@ -172,8 +173,8 @@ impl Fixture {
             );
         }
         self.inputs = self.world.hostile_inputs();
-        let run = self.build_run(FOLLOW_UP_SCRIPT, &["left"]);
-        let finished = self.supervisor.run(&run);
+        let execution = self.build_execution(FOLLOW_UP_SCRIPT, &["left"]);
+        let finished = self.supervisor.run(&execution);
         assert_eq!(
             finished.reason,
             ExitReason::Exited(0),
@@ -297,12 +298,12 @@ const FOLLOW_UP_SCRIPT: &str = "cat in large; ls -A; stat -c %a .; [ -z \"$(ls -
 fn outputs_beyond_the_limit_fail_the_run() {
     let world = World::new("bytes");
     let mut supervisor = world.supervisor(0);
-    let mut run = with_outputs(sh("echo 12345 > a; echo 12345 > b"), &["a", "b"]);
+    let mut execution = with_outputs(sh("echo 12345 > a; echo 12345 > b"), &["a", "b"]);
     // Each of the two outputs has 6 bytes.
-    run.output_bytes_max = 12;
-    assert_eq!(supervisor.run(&run).outputs.len(), 2);
-    run.output_bytes_max = 11;
-    assert_eq!(supervisor.run(&run).reason, ExitReason::TooMuchOutput);
+    execution.output_bytes_max = 12;
+    assert_eq!(supervisor.run(&execution).outputs.len(), 2);
+    execution.output_bytes_max = 11;
+    assert_eq!(supervisor.run(&execution).reason, ExitReason::TooMuchOutput);
     assert_eq!(supervisor.sh("ls -A").stdout, CapturedStream::default());
     world.close();
 }
@@ -311,10 +312,10 @@ fn outputs_beyond_the_limit_fail_the_run() {
 fn files_behind_links_count_towards_the_output_limit() {
     let world = World::new("linked-bytes");
     let mut supervisor = world.supervisor(0);
-    let mut run = with_outputs(sh("echo 12345 > x; ln -s x a; ln -s x b"), &["a", "b"]);
-    run.output_bytes_max = 12;
-    assert_eq!(supervisor.run(&run).outputs.len(), 2);
-    run.output_bytes_max = 11;
-    assert_eq!(supervisor.run(&run).reason, ExitReason::TooMuchOutput);
+    let mut execution = with_outputs(sh("echo 12345 > x; ln -s x a; ln -s x b"), &["a", "b"]);
+    execution.output_bytes_max = 12;
+    assert_eq!(supervisor.run(&execution).outputs.len(), 2);
+    execution.output_bytes_max = 11;
+    assert_eq!(supervisor.run(&execution).reason, ExitReason::TooMuchOutput);
     world.close();
 }

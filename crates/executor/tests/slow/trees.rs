@@ -1,8 +1,8 @@
 //! Tests for trees: large input directories that are unpacked once and cached.
 //!
 //! Padding an archive with `TREE_PADDING` makes it large enough to be cached. Without padding, the
-//! same directory is unpacked for every run. The cached tree must behave exactly like that uncached
-//! directory.
+//! same directory is unpacked for every execution. The cached tree must behave exactly like that
+//! uncached directory.
 
 use muster_proto::outcome::Resource;
 use muster_proto::rng::Rng;
@@ -42,18 +42,20 @@ fn cached_tree_behaves_like_freshly_unpacked_directory() {
         let mut rng = Rng::new(7);
         for _ in 0..60 {
             let change = *rng.pick(&CHANGES);
-            let mut run =
+            let mut execution =
                 with_outputs(sh(&format!("{LISTING}; {change}")), &["data/*/*", "data/l*e"]);
-            (run.outputs.iter_mut()).for_each(|output| output.need = OutputNeed::Optional);
+            (execution.outputs.iter_mut()).for_each(|output| output.need = OutputNeed::Optional);
             // Declare either both outputs or none, at random.
-            run.outputs.truncate(rng.below(2) as usize * 2);
-            let with_padding =
-                |padding| RunSpec { inputs: directory_inputs(&world, padding), ..run.clone() };
+            execution.outputs.truncate(rng.below(2) as usize * 2);
+            let with_padding = |padding| ExecutionSpec {
+                inputs: directory_inputs(&world, padding),
+                ..execution.clone()
+            };
 
             let expected = uncached_slot.run(&with_padding(0));
             let actual = supervisors[rng.below(2) as usize].run(&with_padding(TREE_PADDING));
 
-            let summarize = |finished: &FinishedRun| {
+            let summarize = |finished: &FinishedExecution| {
                 let files =
                     finished.outputs.iter().map(|output| (output.name.clone(), output.file.bytes));
                 let files = Vec::from_iter(files);
@@ -72,17 +74,18 @@ fn tree_is_unpacked_per_worker_with_overlay_and_per_slot_without() {
         let mut supervisors = [0, 1].map(|slot| world.supervisor(slot));
         // The task prints a file's inode and ctime, which identify the unpacked copy, and then the
         // number of overlay mounts.
-        let mut run =
+        let mut execution =
             sh("stat -c '%i %.Z' data/a/f1; grep -c '^muster .* overlay ' /proc/self/mounts");
-        run.inputs = directory_inputs(&world, TREE_PADDING);
+        execution.inputs = directory_inputs(&world, TREE_PADDING);
 
-        let stdout = [0, 1, 0, 1].map(|slot| text(&supervisors[slot].run(&run).stdout).to_owned());
+        let stdout =
+            [0, 1, 0, 1].map(|slot| text(&supervisors[slot].run(&execution).stdout).to_owned());
 
         let has_overlay = stdout[0].ends_with("\n1\n");
         if confinement != Confinement::Subreaper && !has_overlay {
             muster_testkit::skip("layer", "no overlay can be mounted here");
         }
-        // Each slot sees the same copy in both of its runs.
+        // Each slot sees the same copy in both of its executions.
         assert_eq!([&stdout[0], &stdout[1]], [&stdout[2], &stdout[3]], "{confinement:?}");
         // The two slots share a copy if and only if there is an overlay.
         assert_eq!(stdout[0] == stdout[1], has_overlay, "{confinement:?}: {stdout:?}");
@@ -106,10 +109,10 @@ fn only_added_data_counts_towards_disk_quota() {
         let mut supervisor = world.supervisor(0);
         // The quota is 32 KiB, although the inputs alone exceed 1 MB.
         let mut run_script = |script: &str| {
-            let mut run = sh(script);
-            (run.inputs, run.disk_bytes_max) =
+            let mut execution = sh(script);
+            (execution.inputs, execution.disk_bytes_max) =
                 (directory_inputs(&world, TREE_PADDING), Some(32 << 10));
-            supervisor.run(&run).reason
+            supervisor.run(&execution).reason
         };
 
         let after_small_writes =
@@ -136,14 +139,14 @@ fn large_input_next_to_tree_gets_its_new_mtime() {
         let mut supervisor = world.supervisor(0);
         for seconds in [1_500_000_000, 1_600_000_000] {
             let attributes = FileAttributes { mode: 0o644, modified_ns: seconds * 1_000_000_000 };
-            let mut run = sh("stat -c '%s %Y' sample");
-            run.inputs = directory_inputs(&world, TREE_PADDING);
-            run.inputs.push(InputFile {
+            let mut execution = sh("stat -c '%s %Y' sample");
+            execution.inputs = directory_inputs(&world, TREE_PADDING);
+            execution.inputs.push(InputFile {
                 kind: InputKind::File(attributes),
                 ..world.input("sample", &"ACGT".repeat(500_000))
             });
 
-            let stdout = text(&supervisor.run(&run).stdout).to_owned();
+            let stdout = text(&supervisor.run(&execution).stdout).to_owned();
 
             assert_eq!(stdout, format!("2000000 {seconds}\n"), "{confinement:?}");
         }

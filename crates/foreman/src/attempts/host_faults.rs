@@ -25,9 +25,9 @@ pub(crate) fn move_if_host_fails(
     leases: &mut SiteLeases,
     cache: &mut Cache,
     policy: &SitePolicy,
-    run: AttemptWithResult<'_>,
+    reported: AttemptWithResult<'_>,
 ) -> bool {
-    let AttemptWithResult { attempt, ran: run_result } = run;
+    let AttemptWithResult { attempt, ran: run_result } = reported;
     let key = attempt.key;
     let Some(lease) = leases.by_task.get(&key) else {
         return false;

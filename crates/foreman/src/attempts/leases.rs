@@ -423,7 +423,7 @@ impl SiteLeases {
         self.sched.remove(key);
         self.sched.forget_moves(key);
         // Keep the lease in `by_task` for now, because the next two calls look it up.
-        self.end_speculative_run(links, key);
+        self.end_speculative_execution(links, key);
         self.unpin_inputs(cache, key);
         if self.min_disk_bytes.remove(&key).is_some() {
             self.sched.forget_too_large(key);
@@ -501,15 +501,16 @@ impl SiteLeases {
         }
     }
 
-    /// Ends a task's speculative run, if there is one.
-    pub fn end_speculative_run(&mut self, links: &mut SiteLinks, key: TaskKey) {
+    /// Ends a task's speculative execution, if there is one.
+    pub fn end_speculative_execution(&mut self, links: &mut SiteLinks, key: TaskKey) {
         if let Some(child) = self.sched.end_speculative_copy(key) {
             self.cancel_at(links, child, key);
         }
     }
 
-    /// Replaces a task's original run with its speculative run. Returns `false` if it has none.
-    pub fn promote_speculative_run(&mut self, key: TaskKey) -> bool {
+    /// Replaces a task's original execution with its speculative execution. Returns `false` if it
+    /// has none.
+    pub fn promote_speculative_execution(&mut self, key: TaskKey) -> bool {
         let child = self.sched.end_original_lease(key);
         if let (Some(child), Some(lease)) = (child, self.by_task.get_mut(&key)) {
             lease.stage = LeaseStage::Leased { child };

@@ -340,8 +340,9 @@ pub(crate) fn last_spooled_success(spool: &Spool, key: TaskKey) -> Option<Attemp
     Some(*attempt)
 }
 
-/// Replaces a task's dependencies on `predecessor` with the outputs of its successful run. Returns
-/// whether the task has got inputs, or `None` if one is missing or they would make it too large.
+/// Replaces a task's dependencies on `predecessor` with the outputs of its successful execution.
+/// Returns whether the task has got inputs, or `None` if one is missing or they would make it too
+/// large.
 pub(crate) fn follow_predecessor(
     template: &Template,
     body: &mut TaskBody,

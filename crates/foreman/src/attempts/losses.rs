@@ -41,7 +41,7 @@ pub(crate) fn retry_or_return(
     loss: Loss,
 ) {
     // If a second copy of the attempt is running on another child, that copy takes over.
-    if leases.promote_speculative_run(key) {
+    if leases.promote_speculative_execution(key) {
         leases.counts.add_loss(loss);
         return;
     }
@@ -120,7 +120,7 @@ pub(crate) fn give_up_held(
             false
         }
     };
-    if is_lease_affected && !leases.promote_speculative_run(key) {
+    if is_lease_affected && !leases.promote_speculative_execution(key) {
         leases.end_as_lost(cache, links, key, loss);
     }
 }

@@ -132,7 +132,7 @@ fn record_lessee(
 }
 
 /// Creates a lease for an attempt that `child` reported as running when it reconnected.
-pub(crate) fn adopt_run(
+pub(crate) fn adopt_attempt(
     now: Time,
     leases: &mut SiteLeases,
     links: &mut SiteLinks,

@@ -103,7 +103,7 @@ pub(crate) fn stop_attempts(
             && let Some(child_link) = links.children.link_of(child)
         {
             lease.is_revoked = true;
-            leases.end_speculative_run(links, attempt.key);
+            leases.end_speculative_execution(links, attempt.key);
             links.outbox.stop(child_link, attempt);
         } else {
             leases.cancel(cache, links, attempt.key);

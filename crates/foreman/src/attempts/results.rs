@@ -110,7 +110,7 @@ impl Foreman {
     }
 
     /// Acknowledges a result without waiting for a batch. The same attempt may be assigned to the
-    /// child again, and the child must get the acknowledgement of the old run before that
+    /// child again, and the child must get the acknowledgement of the old execution before that
     /// assignment.
     fn acknowledge_at_once(&mut self, link: LinkId, attempt: AttemptId, out: &mut Vec<Effect>) {
         self.journal.hold_assignments();
@@ -139,19 +139,19 @@ impl Foreman {
         }
     }
 
-    /// Cancels any duplicate (speculative) run of the attempt, and requeues the task if the host is
-    /// suspected of causing a failure. Returns `true` if it was requeued, in which case the result
-    /// must be dropped.
+    /// Cancels any duplicate (speculative) execution of the attempt, and requeues the task if the
+    /// host is suspected of causing a failure. Returns `true` if it was requeued, in which case the
+    /// result must be dropped.
     fn requeue_on_host_fault(
         &mut self,
         now: Time,
         child: ChildId,
-        run: AttemptWithResult<'_>,
+        reported: AttemptWithResult<'_>,
     ) -> bool {
         let Self { leases, cache, links, policy, .. } = self;
-        stragglers::end_other_run(leases, links, run.attempt, child);
-        leases.is_leased(run.attempt, child)
-            && host_faults::move_if_host_fails(now, leases, cache, policy, run)
+        stragglers::end_other_execution(leases, links, reported.attempt, child);
+        leases.is_leased(reported.attempt, child)
+            && host_faults::move_if_host_fails(now, leases, cache, policy, reported)
     }
 
     /// Handles a result that has no files to wait for. The caller spools it.
@@ -201,7 +201,7 @@ impl Foreman {
             leases.end_as_lost(cache, links, attempt.key, loss);
         } else if leases.sched.speculative_child_of(attempt.key) == Some(child) {
             // Only the second copy of a slow attempt was lost. The original keeps running.
-            leases.end_speculative_run(links, attempt.key);
+            leases.end_speculative_execution(links, attempt.key);
             placement::report_paced_start(&leases.by_task, links, attempt.key);
         }
     }
@@ -306,11 +306,11 @@ impl Foreman {
         self.spool_results(results, out);
     }
 
-    /// Spools results. An interrupted run is left out if the site runs the task again itself
+    /// Spools results. An interrupted execution is left out if the site runs the task again itself
     /// instead of reporting the interruption to the master.
     fn spool_results(&mut self, results: Vec<SpooledResult>, out: &mut Vec<Effect>) {
         let total_count = results.len();
-        let to_spool = self.resume_interrupted_runs(results, out);
+        let to_spool = self.resume_interrupted_attempts(results, out);
         let has_resumed_any = to_spool.len() < total_count;
         self.remove_finished_entries(&to_spool, out);
         self.record_results(to_spool, out);
@@ -353,7 +353,8 @@ impl Foreman {
         }
     }
 
-    /// Ends and returns the attempt's lease, if it has one, and writes the run to the task log.
+    /// Ends and returns the attempt's lease, if it has one, and writes the execution to the task
+    /// log.
     pub(crate) fn end_finished_lease(
         &mut self,
         attempt: AttemptId,

@@ -1,7 +1,7 @@
-//! Handles stragglers. A straggler is either aborted or given a speculative run.
+//! Handles stragglers. A straggler is either aborted or given a speculative execution.
 //!
-//! The master may limit how many tasks run at once, or how often they start. A speculative run of
-//! a task with such a limit needs a permit from the master.
+//! The master may limit how many tasks run at once, or how often they start. A speculative
+//! execution of a task with such a limit needs a permit from the master.
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::Speculate;
@@ -10,12 +10,12 @@ use muster_sched::{Cache, ChildId, Placement};
 
 use crate::Effect;
 use crate::attempts::leases::SiteLeases;
-use crate::attempts::{long_runs, placement};
+use crate::attempts::{long_attempts, placement};
 use crate::durable::journal::SpoolJournal;
 use crate::links::site_links::SiteLinks;
 use crate::links::site_rules::SitePolicy;
 
-/// Aborts slow attempts, or starts speculative runs of them on other children.
+/// Aborts slow attempts, or starts speculative executions of them on other children.
 pub(crate) fn handle_stragglers(
     now: Time,
     leases: &mut SiteLeases,
@@ -28,13 +28,13 @@ pub(crate) fn handle_stragglers(
     let stragglers = leases.sched.take_stragglers(now);
     leases.needs_tick |= !stragglers.aborted.is_empty();
     for straggler in stragglers.aborted {
-        long_runs::vacate(leases, cache, links, straggler.key, Loss::FastAbort);
+        long_attempts::vacate(leases, cache, links, straggler.key, Loss::FastAbort);
     }
-    for speculative_run in stragglers.speculative_copies {
-        if leases.may_place_again(policy, speculative_run.key) {
-            assign_speculative_run(leases, links, journal, speculative_run, out);
+    for speculative_execution in stragglers.speculative_copies {
+        if leases.may_place_again(policy, speculative_execution.key) {
+            assign_speculative_execution(leases, links, journal, speculative_execution, out);
         } else {
-            leases.sched.end_speculative_copy(speculative_run.key);
+            leases.sched.end_speculative_copy(speculative_execution.key);
         }
     }
     for key in stragglers.permit_requests {
@@ -70,8 +70,8 @@ pub(crate) fn relay_speculation(
     }
 }
 
-/// Starts a speculative run that the master has permitted. `child_link` leads to the child that
-/// holds the attempt. If that child is a foreman, forwards the permit to it instead.
+/// Starts a speculative execution that the master has permitted. `child_link` leads to the child
+/// that holds the attempt. If that child is a foreman, forwards the permit to it instead.
 fn use_permit(
     leases: &mut SiteLeases,
     links: &mut SiteLinks,
@@ -86,9 +86,9 @@ fn use_permit(
     {
         links.outbox.speculate(child_link, attempt);
     } else if leases.may_place_again(policy, attempt.key)
-        && let Some(speculative_run) = leases.sched.speculate(attempt.key)
+        && let Some(speculative_execution) = leases.sched.speculate(attempt.key)
     {
-        assign_speculative_run(leases, links, journal, speculative_run, out);
+        assign_speculative_execution(leases, links, journal, speculative_execution, out);
     } else if leases.sched.speculative_child_of(attempt.key).is_none() {
         // The permit goes unused. For a task submitted with `--delay`, report a start anyway,
         // because the master waits for that report before it starts the next task.
@@ -96,11 +96,11 @@ fn use_permit(
     }
 }
 
-fn assign_speculative_run(
+fn assign_speculative_execution(
     leases: &mut SiteLeases,
     links: &mut SiteLinks,
     journal: &mut SpoolJournal,
-    speculative_run: Placement,
+    speculative_execution: Placement,
     out: &mut Vec<Effect>,
 ) {
     leases.counts.add_lease();
@@ -108,16 +108,16 @@ fn assign_speculative_run(
         leases,
         links,
         journal,
-        speculative_run.child,
-        speculative_run.key.master,
-        &[speculative_run.key],
+        speculative_execution.child,
+        speculative_execution.key.master,
+        &[speculative_execution.key],
         out,
     );
 }
 
 /// Cancels the losing copy of an attempt that runs twice, now that `child` has reported a result.
 /// Afterwards, `child` holds the lease.
-pub(crate) fn end_other_run(
+pub(crate) fn end_other_execution(
     leases: &mut SiteLeases,
     links: &mut SiteLinks,
     attempt: AttemptId,
@@ -128,11 +128,11 @@ pub(crate) fn end_other_run(
         return;
     };
     if leases.is_leased(attempt, child) {
-        leases.end_speculative_run(links, key);
+        leases.end_speculative_execution(links, key);
     } else if speculative_child == child && leases.has_lease(attempt) {
         if let Some(original_child) = leases.sched.child_of(key) {
             leases.cancel_at(links, original_child, key);
         }
-        leases.promote_speculative_run(key);
+        leases.promote_speculative_execution(key);
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! If a worker is lost during that time, the site cannot give the task a new attempt number,
 //! because only the master issues those numbers. The site starts the same attempt again instead,
-//! so one attempt can have several *runs*. Lost and interrupted runs are also stored here, until
-//! the master has been told of them.
+//! so one attempt can have several *executions*. Lost and interrupted executions are also stored
+//! here, until the master has been told of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,12 +33,12 @@ pub enum ReserveEvent {
     Removed(Vec<TaskId>),
     /// Replaces the master's drain windows: periods in which a host or site must not get its tasks.
     Drained(Vec<DrainWindow>),
-    /// A run has lost its worker.
+    /// An execution has lost its worker.
     Lost(TaskId, AttemptNo, Loss),
     /// The master has been told of all losses so far.
     LossesReported,
-    /// An interrupted run has saved a checkpoint, from which the site continues the attempt.
-    Saved(TaskId, AttemptNo, SavedRun),
+    /// An interrupted execution has saved a checkpoint, from which the site continues the attempt.
+    Saved(TaskId, AttemptNo, SavedExecution),
     /// Replaces the counts of failed tasks in `StoredReserve::failures`.
     Failures(Vec<(FailureLimit, u64)>),
 }
@@ -46,8 +46,8 @@ pub enum ReserveEvent {
 /// The latest checkpoint of an attempt that the site resumes while the master is unreachable. If
 /// the resumed attempt produces no result, this checkpoint is reported instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SavedRun {
-    /// The interrupted run. The site has the only copy of its files.
+pub struct SavedExecution {
+    /// The interrupted execution. The site has the only copy of its files.
     pub ran: Arc<RunResult>,
     /// The run time since the last checkpoint that the master knows of.
     pub unreported_time: Span,
@@ -56,11 +56,11 @@ pub struct SavedRun {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct StoredReserves {
     pub by_master: BTreeMap<MasterId, StoredReserve>,
-    /// Why each lost run ended. Kept after the reserve is dropped, because the losses must still be
-    /// reported to the master.
+    /// Why each lost execution ended. Kept after the reserve is dropped, because the losses must
+    /// still be reported to the master.
     pub losses: BTreeMap<AttemptId, Vec<Loss>>,
     /// The latest checkpoint of each attempt. Like `losses`, it outlives the reserve.
-    pub saved: BTreeMap<AttemptId, SavedRun>,
+    pub saved: BTreeMap<AttemptId, SavedExecution>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -125,7 +125,7 @@ impl StoredReserves {
         })
     }
 
-    /// Returns whether an earlier run of the attempt was lost or interrupted at this site.
+    /// Returns whether an earlier execution of the attempt was lost or interrupted at this site.
     pub fn has_run(&self, attempt: AttemptId) -> bool {
         self.losses.contains_key(&attempt) || self.saved.contains_key(&attempt)
     }

@@ -154,7 +154,7 @@ pub(crate) fn try_larger_disk(
 ) {
     leases.counts.add_loss(Loss::DiskFull);
     // If a second copy of the attempt is running on another child, that copy takes over.
-    if leases.promote_speculative_run(key) {
+    if leases.promote_speculative_execution(key) {
         return;
     }
     leases.sched.note_too_large(key);

@@ -10,7 +10,7 @@ use muster_proto::{AttemptId, LinkId, Peer, Role, Span, Time};
 use muster_sched::Departure;
 
 use crate::attempts::leases::SiteLeases;
-use crate::attempts::{job_ends, long_runs, losses, placement};
+use crate::attempts::{job_ends, long_attempts, losses, placement};
 use crate::links::{masters, projects, site_rules};
 use crate::{Effect, Foreman, SiteState, Spool, SpoolEvent};
 
@@ -95,21 +95,21 @@ impl Foreman {
             {
                 // The foreman has just restarted and lost its leases. It may have assigned this
                 // attempt before the restart, so adopt it.
-                placement::adopt_run(now, leases, links, journal, child, held, out);
-            } else if long_runs::is_worth_adopting(now, leases, journal.spool(), policy, held) {
+                placement::adopt_attempt(now, leases, links, journal, child, held, out);
+            } else if long_attempts::is_worth_adopting(now, leases, journal.spool(), policy, held) {
                 // The foreman had given this attempt up, but it has made enough progress to keep.
                 // It replaces any other attempt of the task.
                 if leases.by_task.contains_key(&attempt.key) {
                     leases.evict(cache, links, attempt.key);
                 }
-                placement::adopt_run(now, leases, links, journal, child, held, out);
-                long_runs::report_running_attempt(&links.parents, journal, *held, out);
+                placement::adopt_attempt(now, leases, links, journal, child, held, out);
+                long_attempts::report_running_attempt(&links.parents, journal, *held, out);
             } else {
                 links.outbox.cancel(link, attempt);
             }
             if policy.rules.state == SiteState::Stopped && leases.is_leased(attempt, child) {
                 // Ask the child again to stop the attempt, in case it missed the first request.
-                long_runs::vacate(leases, cache, links, attempt.key, Loss::Evicted);
+                long_attempts::vacate(leases, cache, links, attempt.key, Loss::Evicted);
             }
         }
         // An inventory may span several frames. Only after the last one is it clear what is

@@ -193,7 +193,7 @@ impl ChildOffers {
     }
 
     /// Returns whether a parent may send a task before its predecessors have finished. Any child may
-    /// get such a task, and a run on a child without that capability would be wasted.
+    /// get such a task, and an execution on a child without that capability would be wasted.
     fn have_all_children_leases_ahead(&self) -> bool {
         let mut offering =
             self.children.values().filter(|child| child.is_connected && !child.shapes.is_empty());

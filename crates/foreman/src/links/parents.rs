@@ -13,8 +13,8 @@ use muster_proto::wire::{Assign, Assigned, CloseCode, HeldAttempt, ProjectInfo};
 use muster_proto::{AttemptId, LinkId, MasterId, Peer, TaskKey, Time};
 
 use crate::attempts::leases::{AssignedTask, Lease};
-use crate::attempts::long_runs::Precedence;
-use crate::attempts::{leases_ahead, long_runs, losses};
+use crate::attempts::long_attempts::Precedence;
+use crate::attempts::{leases_ahead, long_attempts, losses};
 use crate::durable::journal::SpoolJournal;
 use crate::files::{inputs, retention, staging};
 use crate::links::{masters, projects};
@@ -189,7 +189,7 @@ impl Foreman {
         let Self { leases, cache, links, journal, policy, .. } = self;
         let Assigned { task, attempt_no, template: template_id, body } = assigned;
         let key = TaskKey { master, task };
-        match long_runs::resolve_precedence(
+        match long_attempts::resolve_precedence(
             now,
             leases,
             cache,
@@ -200,7 +200,7 @@ impl Foreman {
             Precedence::New => {}
             Precedence::Stale => return,
             Precedence::Earlier(held) => {
-                return long_runs::report_running_attempt(&links.parents, journal, held, out);
+                return long_attempts::report_running_attempt(&links.parents, journal, held, out);
             }
         }
         let master_state = links.masters.get(&master);

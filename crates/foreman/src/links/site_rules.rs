@@ -17,7 +17,7 @@ use muster_sched::{Cache, ChildId, ChildRegistry, PoolTracker, Scheduler};
 
 use crate::Spool;
 use crate::attempts::leases::{Lease, LeaseStage, SiteLeases};
-use crate::attempts::long_runs;
+use crate::attempts::long_attempts;
 use crate::links::offers::{ChildOffers, UntrimmedOffer};
 use crate::links::projects;
 use crate::links::site_links::SiteLinks;
@@ -236,7 +236,7 @@ pub(crate) fn vacate_forbidden(
     let mut forbidden: Vec<(TaskKey, Loss)> = forbidden.collect();
     forbidden.sort_unstable();
     for (key, loss) in forbidden {
-        long_runs::vacate(leases, cache, links, key, loss);
+        long_attempts::vacate(leases, cache, links, key, loss);
     }
 }
 

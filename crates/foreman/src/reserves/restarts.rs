@@ -1,12 +1,13 @@
 //! Restarts tasks that lose their worker or are interrupted while their master is disconnected.
 //! Such a task is added as an entry to the site's reserve for that master.
 //!
-//! Only the master can create attempts, so a restart at the site is another run of the same
+//! Only the master can create attempts, so a restart at the site is another execution of the same
 //! attempt.
 //!
 //! For example, a worker's batch job ends and its task saves a checkpoint. The site resumes the
 //! task on another worker. The master expects one result per attempt, so the checkpoint does not go
-//! into the spool. It is kept as a `SavedRun`, and later merged into the result of the last run.
+//! into the spool. It is kept as a `SavedExecution`, and later merged into the result of the last
+//! execution.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use muster_proto::{AttemptId, MasterId, Span, TaskKey};
 
 use crate::SpoolEvent;
 use crate::attempts::leases::{EarlyEnd, Lease, UnconfirmedEnd};
-use crate::durable::reserves::{ReserveEntry, ReserveEvent, SavedRun};
+use crate::durable::reserves::{ReserveEntry, ReserveEvent, SavedExecution};
 use crate::links::parent_links::ParentLinks;
 use crate::{Effect, Foreman, Spool, SpooledResult};
 
@@ -46,13 +47,14 @@ pub(crate) fn is_kept_at_site(
 
 impl Foreman {
     /// Requeues lost or interrupted tasks that their master may not know about. The site reports
-    /// each such run, but if the master disconnects before confirming, the report may be lost.
+    /// each such execution, but if the master disconnects before confirming, the report may be
+    /// lost.
     pub(crate) fn restart_lost(&mut self, out: &mut Vec<Effect>) {
         for UnconfirmedEnd { key, lease, end } in std::mem::take(&mut self.leases.unconfirmed_ends)
         {
             let attempt = AttemptId { key, attempt_no: lease.attempt_no };
             let spooled = self.journal.spool().results.get(&attempt).cloned();
-            // An interrupted run's result leaves the spool when the master acknowledges it.
+            // An interrupted execution's result leaves the spool when the master acknowledges it.
             let is_confirmed = end == EarlyEnd::Interrupted && spooled.is_none();
             let has_later_entry = self
                 .stored_reserves()
@@ -84,7 +86,7 @@ impl Foreman {
         }
     }
 
-    /// Stops tracking the lost runs that were reported to `master`. Called for each `Reserve`
+    /// Stops tracking the lost executions that were reported to `master`. Called for each `Reserve`
     /// frame, because the master answers every loss report with such a frame.
     pub(super) fn confirm_losses(&mut self, master: MasterId) {
         self.leases.unconfirmed_ends.retain(|UnconfirmedEnd { key, end, .. }| {
@@ -94,7 +96,7 @@ impl Foreman {
 
     /// Resumes the interrupted tasks whose masters are disconnected. Returns the remaining results,
     /// for the caller to spool.
-    pub(crate) fn resume_interrupted_runs(
+    pub(crate) fn resume_interrupted_attempts(
         &mut self,
         mut results: Vec<SpooledResult>,
         out: &mut Vec<Effect>,
@@ -125,7 +127,8 @@ impl Foreman {
         }
     }
 
-    /// Returns whether a child's report of an interrupted run is outdated. There are two cases:
+    /// Returns whether a child's report of an interrupted execution is outdated. There are two
+    /// cases:
     ///
     /// - The child holds the lease, and repeats a report whose checkpoint the site has already
     ///   saved.
@@ -199,37 +202,41 @@ impl Foreman {
             Some(entry_checkpoint.after_interruption(interval, run_result));
         self.end_finished_lease(attempt, run_result, out);
         self.restart(key.master, entry, (!is_planned).then_some(Loss::Evicted), out);
-        // Of this run and the old `SavedRun`, keep the one with more progress, and unpin the files
-        // of the other.
-        let mut superseded_run = Some(Arc::clone(run_result));
-        let old_saved_run = self.stored_reserves().saved.get(&attempt);
-        // Testing `gained_time` would be wrong here. The entry is journaled before the `SavedRun`,
-        // so after a crash the entry may already have this checkpoint. `gained_time` is then zero,
-        // although the run must still be saved.
-        if saved_time(run_result) > old_saved_run.map_or(Span::ZERO, |old| saved_time(&old.ran)) {
+        // Of this execution and the old `SavedExecution`, keep the one with more progress, and
+        // unpin the files of the other.
+        let mut superseded_result = Some(Arc::clone(run_result));
+        let old_saved_execution = self.stored_reserves().saved.get(&attempt);
+        // Testing `gained_time` would be wrong here. The entry is journaled before the
+        // `SavedExecution`, so after a crash the entry may already have this checkpoint.
+        // `gained_time` is then zero, although the execution must still be saved.
+        if saved_time(run_result)
+            > old_saved_execution.map_or(Span::ZERO, |old| saved_time(&old.ran))
+        {
             let unreported_time =
-                old_saved_run.map_or(gained_time, |old| old.unreported_time + gained_time);
-            superseded_run = old_saved_run.map(|old| Arc::clone(&old.ran));
-            let new_saved_run = SavedRun { ran: Arc::clone(run_result), unreported_time };
+                old_saved_execution.map_or(gained_time, |old| old.unreported_time + gained_time);
+            superseded_result = old_saved_execution.map(|old| Arc::clone(&old.ran));
+            let new_saved_execution =
+                SavedExecution { ran: Arc::clone(run_result), unreported_time };
             self.record_reserve(
                 key.master,
-                ReserveEvent::Saved(key.task, attempt.attempt_no, new_saved_run),
+                ReserveEvent::Saved(key.task, attempt.attempt_no, new_saved_execution),
                 out,
             );
         }
 
-        superseded_run
+        superseded_result
             .iter()
             .flat_map(|run_result| run_result.files())
             .for_each(|file| self.cache.unpin(file.digest));
         true
     }
 
-    /// Merges the earlier runs of an attempt at this site into the result of its last run.
+    /// Merges the earlier executions of an attempt at this site into the result of its last
+    /// execution.
     ///
-    /// For example, the first run saved a checkpoint after 50 minutes. If the second run finishes
-    /// in 10 minutes, the result says 60. If the second run is interrupted too, the run whose
-    /// checkpoint has more progress becomes the result.
+    /// For example, the first execution saved a checkpoint after 50 minutes. If the second
+    /// execution finishes in 10 minutes, the result says 60. If the second execution is interrupted
+    /// too, the execution whose checkpoint has more progress becomes the result.
     fn merge_saved(&mut self, result: &mut SpooledResult) {
         let Some(mut saved) = self.stored_reserves().saved.get(&result.attempt).cloned() else {
             return;
@@ -276,7 +283,7 @@ impl Foreman {
     }
 
     /// Puts a task back in the reserve, so that the next tick queues it. `loss` says why its last
-    /// run ended, and is `None` for a planned stop.
+    /// execution ended, and is `None` for a planned stop.
     fn restart(
         &mut self,
         master: MasterId,
@@ -300,7 +307,7 @@ impl Foreman {
     }
 }
 
-/// Returns the run time saved in a run's checkpoint, or zero if it has none.
+/// Returns the run time saved in an execution's checkpoint, or zero if it has none.
 fn saved_time(run_result: &RunResult) -> Span {
     run_result.checkpoint().map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
 }

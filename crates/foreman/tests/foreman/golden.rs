@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use muster_foreman::{ReserveEvent, SavedRun, SpoolEvent, SpooledResult};
+use muster_foreman::{ReserveEvent, SavedExecution, SpoolEvent, SpooledResult};
 use muster_proto::outcome::{Failure, Resource};
 use muster_proto::wire::ProjectInfo;
 use muster_proto::{AttemptId, Epoch, RelPath, Role, TaskId, TaskKey};
@@ -58,7 +58,7 @@ fn reserve_samples() -> [(&'static str, SpoolEvent); 8] {
     let task = TaskId(300);
     let number = attempt_no(1, 2);
     let added = crate::reserves::batch(&crate::harness::Harness::new(), &[300], &[7]);
-    let saved = SavedRun {
+    let saved = SavedExecution {
         ran: ran(Err(Failure::Cancelled), &[]),
         unreported_time: muster_proto::Span::secs(30),
     };

@@ -44,18 +44,18 @@ fn template_is_resent_to_workers_when_its_id_is_reused() {
     harness.finish(worker, first(1), &[]);
     // Pair each task that the worker received with the template that was last sent to the worker.
     let mut current_category = String::new();
-    let mut runs = Vec::new();
+    let mut executions = Vec::new();
     for frame in harness.take_frames(worker) {
         if let Frame::Assign(assign) = frame {
             if let Some((_, template)) = assign.templates.last() {
                 current_category.clone_from(&template.category);
             }
-            runs.extend(
+            executions.extend(
                 assign.tasks.iter().map(|assigned| format!("{} {current_category}", assigned.task)),
             );
         }
     }
-    assert_eq!(runs, ["t1 first", "t3 second"]);
+    assert_eq!(executions, ["t1 first", "t3 second"]);
 }
 
 #[test]

@@ -8,7 +8,7 @@ mod golden;
 mod harness;
 mod identifiers;
 mod leases_ahead;
-mod long_runs;
+mod long_attempts;
 mod masters;
 mod pacing;
 mod projects;

@@ -1,5 +1,5 @@
 //! Tests for tasks submitted with `--delay`, a minimum interval between starts. The master must
-//! permit each start, even of a speculative run, and then waits until the foreman reports the
+//! permit each start, even of a speculative execution, and then waits until the foreman reports the
 //! start. Restarting a lost task on another worker would be a start without a permit, so the
 //! foreman returns the task to the master instead.
 
@@ -10,10 +10,10 @@ use muster_proto::{LinkId, Span};
 use crate::harness::{Harness, MASTER, first};
 
 #[test]
-fn the_start_of_a_permitted_speculative_run_is_reported() {
+fn the_start_of_a_permitted_speculative_execution_is_reported() {
     let (mut harness, master, _) = site_with_started_task();
     let other = harness.add_worker("w2", 1);
-    permit_speculative_run(&mut harness, master);
+    permit_speculative_execution(&mut harness, master);
     assert_eq!(harness.take_summary(other).assigned, [first(1)]);
     assert!(!was_start_reported(&mut harness, master));
 
@@ -25,7 +25,7 @@ fn the_start_of_a_permitted_speculative_run_is_reported() {
 #[test]
 fn a_permit_that_finds_no_slot_does_not_keep_the_master_waiting() {
     let (mut harness, master, _) = site_with_started_task();
-    permit_speculative_run(&mut harness, master);
+    permit_speculative_execution(&mut harness, master);
     // The only worker is busy, so nothing starts. The foreman reports a start anyway.
     assert!(was_start_reported(&mut harness, master));
 }
@@ -66,7 +66,7 @@ fn site_with_started_task() -> (Harness, LinkId, LinkId) {
     (harness, master, worker)
 }
 
-fn permit_speculative_run(harness: &mut Harness, master: LinkId) {
+fn permit_speculative_execution(harness: &mut Harness, master: LinkId) {
     harness.receive(master, Speculate { master: MASTER, attempts: vec![first(1)] });
     harness.tick();
 }

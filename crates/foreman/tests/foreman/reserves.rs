@@ -1,5 +1,5 @@
-//! Tests for reserves. While the master is disconnected, the site runs them and restarts lost runs
-//! by itself (guarantee F8).
+//! Tests for reserves. While the master is disconnected, the site runs them and restarts lost
+//! executions by itself (guarantee F8).
 //!
 //! Input files are numbered: `add_to_reserve(.., &[2], &[7])` adds task 2 with input file 7.
 
@@ -69,7 +69,7 @@ fn full_disk_evicts_reserve_inputs() {
 }
 
 #[test]
-fn a_lost_run_is_restarted_twice_unless_it_has_side_effects() {
+fn a_lost_execution_is_restarted_twice_unless_it_has_side_effects() {
     for (side_effects, runs) in [(false, 3), (true, 1)] {
         let (mut harness, master, worker) = site();
         harness.template.side_effects = side_effects;
@@ -92,9 +92,9 @@ fn a_lost_run_is_restarted_twice_unless_it_has_side_effects() {
 
 #[test]
 fn an_interrupted_task_continues_from_its_checkpoint_and_the_master_gets_one_result() {
-    // The task saves checkpoints after 30 s and 70 s of work. If its third run succeeds, which
-    // takes 1 s, the result covers all 71 s. If that run is lost, the result has the last
-    // checkpoint and the 1 s that every sample result reports.
+    // The task saves checkpoints after 30 s and 70 s of work. If its third execution succeeds,
+    // which takes 1 s, the result covers all 71 s. If that execution is lost, the result has the
+    // last checkpoint and the 1 s that every sample result reports.
     for (last_end, checkpoint_s, wall_s) in [
         (AttemptEnd::Ran(ran(Ok(()), &[])), None, 71),
         (AttemptEnd::Lost(Loss::Evicted), Some(70), 1),
@@ -113,7 +113,7 @@ fn an_interrupted_task_continues_from_its_checkpoint_and_the_master_gets_one_res
             };
             assert_eq!(next.tasks[0].body.saved_time(), Span::secs(seconds));
         }
-        // Saved progress is no loss, so the site gives up only after three lost runs.
+        // Saved progress is no loss, so the site gives up only after three lost executions.
         for _ in 0..if checkpoint_s.is_some() { 3 } else { 1 } {
             harness.receive(worker, reports(first(1), last_end.clone()));
             harness.tick();

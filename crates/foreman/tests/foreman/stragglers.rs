@@ -1,5 +1,5 @@
-//! Tests for speculative runs: if the user enables them, a slow task is started a second time on
-//! another worker.
+//! Tests for speculative executions: if the user enables them, a slow task is started a second time
+//! on another worker.
 
 use muster_proto::limits::WORKER_GRACE;
 use muster_proto::machine::FetchResult;
@@ -14,7 +14,7 @@ use crate::harness::{Harness, MASTER, first, summarize};
 ///
 /// Tasks 1 to 10 take 1 s each. After 3 s on `slow`, task 11 has exceeded 200% of that time, so the
 /// foreman also starts it on `quick`.
-fn site_with_speculative_run() -> (Harness, LinkId, LinkId, LinkId) {
+fn site_with_speculative_execution() -> (Harness, LinkId, LinkId, LinkId) {
     let mut harness = Harness::new();
     harness.template.policy.fast_abort_percent = Some(200);
     harness.template.speculation = true;
@@ -34,9 +34,9 @@ fn site_with_speculative_run() -> (Harness, LinkId, LinkId, LinkId) {
 }
 
 #[test]
-fn first_result_wins_and_the_other_run_is_cancelled() {
+fn first_result_wins_and_the_other_execution_is_cancelled() {
     for speculative_wins in [false, true] {
-        let (mut harness, master, slow, quick) = site_with_speculative_run();
+        let (mut harness, master, slow, quick) = site_with_speculative_execution();
         let (winner, loser) = if speculative_wins { (quick, slow) } else { (slow, quick) };
         // The winner reports output file 1, and the loser later reports output file 2.
         harness.finish(winner, first(11), &[1]);
@@ -54,8 +54,8 @@ fn first_result_wins_and_the_other_run_is_cancelled() {
 }
 
 #[test]
-fn task_is_lost_only_when_both_runs_are_lost() {
-    let (mut harness, master, slow, quick) = site_with_speculative_run();
+fn task_is_lost_only_when_both_executions_are_lost() {
+    let (mut harness, master, slow, quick) = site_with_speculative_execution();
     harness.disconnect(slow);
     harness.advance(WORKER_GRACE);
     assert_eq!(summarize(&harness.take_frames(master)).lost, []);
@@ -65,8 +65,8 @@ fn task_is_lost_only_when_both_runs_are_lost() {
 }
 
 #[test]
-fn a_lost_speculative_run_changes_nothing() {
-    let (mut harness, master, slow, quick) = site_with_speculative_run();
+fn a_lost_speculative_execution_changes_nothing() {
+    let (mut harness, master, slow, quick) = site_with_speculative_execution();
     harness.lose(quick, first(11), Loss::Evicted);
     harness.finish(slow, first(11), &[]);
     let summary = summarize(&harness.take_frames(master));
@@ -75,7 +75,7 @@ fn a_lost_speculative_run_changes_nothing() {
 
 #[test]
 fn a_cancelled_task_ends_at_both_workers() {
-    let (mut harness, master, slow, quick) = site_with_speculative_run();
+    let (mut harness, master, slow, quick) = site_with_speculative_execution();
     harness.cancel(master, MASTER, &[first(11)]);
     for worker in [slow, quick] {
         let summary = summarize(&harness.take_frames(worker));
@@ -84,7 +84,7 @@ fn a_cancelled_task_ends_at_both_workers() {
 }
 
 #[test]
-fn a_task_that_is_being_returned_gets_no_speculative_run() {
+fn a_task_that_is_being_returned_gets_no_speculative_execution() {
     let mut harness = Harness::new();
     harness.template.policy.fast_abort_percent = Some(200);
     (harness.template.speculation, harness.template.checkpoint) = (true, true);

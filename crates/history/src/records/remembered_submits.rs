@@ -9,7 +9,7 @@ use std::env;
 
 use muster_proto::limits::SUBMIT_NOTE_BYTES_MAX;
 use muster_proto::numbering::{Numbering, TaskIdentity};
-use muster_proto::submit::{RowRun, SubmitKey};
+use muster_proto::submit::{RowRange, SubmitKey};
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::SubmitRecord;
 use muster_proto::{TaskId, os_text};
@@ -138,6 +138,6 @@ impl RememberedSubmit {
     pub fn row(&self, task: TaskId) -> Option<u64> {
         let end_index = self.runs.partition_point(|(first, ..)| *first <= task.0);
         let &(first, row, count) = self.runs[..end_index].last()?;
-        RowRun { first: TaskId(first), row, count, digest: 0 }.row_of(task)
+        RowRange { first: TaskId(first), row, count, digest: 0 }.row_of(task)
     }
 }

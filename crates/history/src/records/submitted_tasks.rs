@@ -1,7 +1,7 @@
 //! Remembers which run created each task. There is one index file per master, `records/masters/ID`.
 //!
 //! The master knows a task by its id, but a run's record knows it by its *row*, counted from 0. The
-//! index maps ids to rows in consecutive stretches (`RowRun`), such as "tasks 50 to 59 are rows 0
+//! index maps ids to rows in consecutive stretches (`RowRange`), such as "tasks 50 to 59 are rows 0
 //! to 9". A task's *number* in its run is its row plus 1.
 //!
 //! An id alone can be ambiguous, because a master that has lost task 50 may give that id to a new
@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::{Numbering, TaskIdentity};
-use muster_proto::submit::RowRun;
+use muster_proto::submit::RowRange;
 use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
 use muster_proto::{Incarnation, MasterId, TaskId};
 use muster_store::FileError;
@@ -59,7 +59,7 @@ pub(super) enum IndexEntry {
     /// has the outputs. Otherwise it is the directory to which an earlier release moved them.
     Unplaced(Vec<TaskIdentity>, String),
     /// Maps tasks to their rows in a recorded run.
-    InRun(Incarnation, RunPart, Vec<RowRun>),
+    InRun(Incarnation, RunPart, Vec<RowRange>),
 }
 
 /// The original submit or one retry of a recorded run.
@@ -236,7 +236,7 @@ pub struct SubmittedTasks {
     /// The tasks whose outcome or loss the user has been told.
     reported: BTreeMap<Incarnation, TaskSet>,
     /// The run that each task range belongs to, keyed by incarnation and first task.
-    runs_by_task: BTreeMap<(Incarnation, TaskId), (RunPart, RowRun)>,
+    runs_by_task: BTreeMap<(Incarnation, TaskId), (RunPart, RowRange)>,
     /// Groups of tasks whose outputs could not be written locally (see `IndexEntry::Unplaced`).
     unplaced: Vec<(Vec<TaskIdentity>, String)>,
     retried: Vec<TaskIdentity>,
@@ -355,7 +355,7 @@ impl SubmittedTasks {
         &self,
         numbering: &Numbering,
         runs: &BTreeSet<u64>,
-    ) -> Vec<(RunPart, RowRun)> {
+    ) -> Vec<(RunPart, RowRange)> {
         let mut tasks =
             Vec::from_iter(self.surviving_rows(numbering, |run, _| runs.contains(&run)));
         tasks.sort_by_key(|(_, rows)| rows.first);
@@ -364,14 +364,14 @@ impl SubmittedTasks {
 
     /// Returns the recorded runs that `tasks` belong to.
     pub fn runs_of(&self, numbering: &Numbering, tasks: &TaskSet) -> BTreeSet<u64> {
-        let has_task = |rows: &RowRun| tasks.present_in(rows.range()).next().is_some();
+        let has_task = |rows: &RowRange| tasks.present_in(rows.range()).next().is_some();
         let rows = self.surviving_rows(numbering, |_, rows| has_task(rows));
         rows.filter(|(_, rows)| has_task(rows)).map(|(part, _)| part.run).collect()
     }
 
     /// Returns the `tasks` that belong to no recorded run.
     pub fn external(&self, numbering: &Numbering, tasks: &TaskSet) -> TaskSet {
-        let has_task = |_, rows: &RowRun| tasks.present_in(rows.range()).next().is_some();
+        let has_task = |_, rows: &RowRange| tasks.present_in(rows.range()).next().is_some();
         let recorded = self.surviving_rows(numbering, has_task).map(|(_, rows)| rows.range());
         tasks.difference(&recorded.collect())
     }
@@ -384,8 +384,8 @@ impl SubmittedTasks {
     fn surviving_rows(
         &self,
         numbering: &Numbering,
-        is_wanted: impl Fn(u64, &RowRun) -> bool,
-    ) -> impl Iterator<Item = (RunPart, RowRun)> {
+        is_wanted: impl Fn(u64, &RowRange) -> bool,
+    ) -> impl Iterator<Item = (RunPart, RowRange)> {
         let entries = self.runs_by_task.iter();
         let wanted = entries.filter(move |(_, (part, rows))| is_wanted(part.run, rows));
         wanted.flat_map(|(&(incarnation, _), &(part, rows))| {
@@ -393,7 +393,7 @@ impl SubmittedTasks {
             issued.filter(move |issued| issued.incarnation == incarnation).map(move |issued| {
                 let (first, last) = issued.range();
                 let row = rows.row + (first.0 - rows.first.0);
-                (part, RowRun { first, row, count: last.0 - first.0 + 1, digest: 0 })
+                (part, RowRange { first, row, count: last.0 - first.0 + 1, digest: 0 })
             })
         })
     }
@@ -509,13 +509,13 @@ pub fn add_to_run(
     run: RunPart,
     tasks: impl IntoIterator<Item = (TaskId, u64)>,
 ) -> Result<(), CommandError> {
-    let mut by_incarnation: BTreeMap<Incarnation, Vec<RowRun>> = BTreeMap::new();
+    let mut by_incarnation: BTreeMap<Incarnation, Vec<RowRange>> = BTreeMap::new();
     for (task, number) in tasks {
         let Some(identity) = numbering.identify(task) else {
             continue;
         };
         let rows = by_incarnation.entry(identity.incarnation).or_default();
-        let row = RowRun { first: task, row: number - 1, count: 1, digest: 0 };
+        let row = RowRange { first: task, row: number - 1, count: 1, digest: 0 };
         if !rows.last_mut().is_some_and(|last| last.join(row)) {
             rows.push(row);
         }

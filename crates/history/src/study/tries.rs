@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::TaskId;
 use muster_proto::numbering::Numbering;
-use muster_proto::submit::RowRun;
+use muster_proto::submit::RowRange;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::{KnownState, StateRange};
 
@@ -76,7 +76,7 @@ impl Try {
 #[derive(Debug, Default)]
 pub struct MasterTasks {
     /// The tasks of each run in the order of their ids, with the time of their submit.
-    by_run: BTreeMap<u64, Vec<(RunPart, RowRun, Option<FileTime>)>>,
+    by_run: BTreeMap<u64, Vec<(RunPart, RowRange, Option<FileTime>)>>,
     /// The master's states of [`MasterTasks::tasks`], in order.
     pub states: Vec<StateRange>,
     /// The runs that addressed their master by a name of this master.

@@ -1,5 +1,5 @@
 //! Resumes interrupted tasks from their checkpoints, so that they give the same result as an
-//! uninterrupted run (guarantee M13).
+//! uninterrupted execution (guarantee M13).
 //!
 //! A task is interrupted at each checkpoint interval, when its worker or site stops it, when it is
 //! too slow, and when its program requests a restart by exiting with [`EXIT_CODE_RESTART`].
@@ -24,7 +24,7 @@ use muster_proto::{AttemptNo, Span, TaskId, Time};
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
 use crate::attempts::queues::Queues;
-use crate::attempts::results::ReportedRun;
+use crate::attempts::results::ReportedResult;
 use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, LogEvent, MasterEvent, OpenTask};
@@ -68,12 +68,12 @@ pub(crate) fn continue_task(
     journal: &mut MasterJournal,
     leases: &mut Leases,
     queues: &mut Queues,
-    run: &ReportedRun,
+    reported: &ReportedResult,
     out: &mut Vec<Effect>,
 ) -> Result<(), Failure> {
-    let attempt = run.attempt;
-    let task = run.task();
-    let run_result = &*run.ran;
+    let attempt = reported.attempt;
+    let task = reported.task();
+    let run_result = &*reported.ran;
     if leases.sched.is_aborted(attempt.key) {
         leases.counts.add_loss(Loss::FastAbort);
     }
@@ -169,7 +169,7 @@ pub(crate) fn cancelled_outcome(
     attempts: u32,
 ) -> Option<OutcomeKind> {
     let saved = state.open.get(&task)?.body.checkpoint()?;
-    let run_result = saved.layout.is_some().then(|| cancelled_run(saved))?;
+    let run_result = saved.layout.is_some().then(|| cancelled_result(saved))?;
     let attempt_no = AttemptNo { epoch: state.epoch, n: attempts };
     Some(OutcomeKind::Ran { attempt_no, ran: Arc::new(run_result) })
 }
@@ -196,8 +196,8 @@ fn record_checkpoint(
     Ok(())
 }
 
-/// Builds the result of a cancelled run from the files and streams of a snapshot.
-fn cancelled_run(saved: &Checkpoint) -> RunResult {
+/// Builds the result of a cancelled attempt from the files and streams of a snapshot.
+fn cancelled_result(saved: &Checkpoint) -> RunResult {
     let stream = |part: &Option<InputFile>| CapturedStream {
         bytes: part.as_ref().map_or(0, |input| input.file.bytes),
         tail: Vec::new(),

@@ -10,7 +10,7 @@ use crate::attempts::Attempts;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
 use crate::attempts::recovery::RecoveryWait;
-use crate::attempts::returned_runs::should_replace_lease;
+use crate::attempts::returned_attempts::should_replace_lease;
 use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, MasterEvent, OpenTask};
@@ -149,7 +149,7 @@ impl Attempts {
     ) {
         let key = reported.attempt.key;
         let leases = &mut self.leases;
-        leases.end_speculative_run(key);
+        leases.end_speculative_execution(key);
         if let Some(holder) = leases.sched.forget(key)
             && let Some(link) = leases.children.link_of(holder)
             && let Some((attempt_no, _)) = leases.tasks.lease_of(key.task)

@@ -79,7 +79,7 @@ enum Step {
     Ended(Result<(), WriteFailure>),
 }
 
-/// Returns the destinations to which the outputs of a run have yet to be written.
+/// Returns the destinations to which the outputs of a result have yet to be written.
 pub(crate) fn unwritten_destinations<'a>(
     state: &'a DurableState,
     task: TaskId,

@@ -7,7 +7,7 @@ use muster_sched::{HostRun, HostVerdict, MoveScope};
 
 use crate::attempts::Attempts;
 use crate::attempts::live_tasks::TaskStage;
-use crate::attempts::results::ReportedRun;
+use crate::attempts::results::ReportedResult;
 use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
 use crate::{Effect, LogEvent};
@@ -16,19 +16,19 @@ impl Attempts {
     /// Moves a failed task if its host may be at fault: drops the result and requeues the task.
     /// Returns whether the task was moved.
     ///
-    /// `run` must be the task's current attempt. The caller acknowledges the result.
+    /// `reported` must be the task's current attempt. The caller acknowledges the result.
     pub fn move_if_host_fails(
         &mut self,
         now: Time,
         journal: &MasterJournal,
-        run: &ReportedRun,
+        reported: &ReportedResult,
         out: &mut Vec<Effect>,
     ) -> bool {
         let state = journal.state();
         let leases = &mut self.leases;
-        let key = run.attempt.key;
-        let task = run.task();
-        let attempt_no = run.attempt.attempt_no;
+        let key = reported.attempt.key;
+        let task = reported.task();
+        let attempt_no = reported.attempt.attempt_no;
         let Some((template, open_task)) = state.task_with_template(task) else {
             return false;
         };
@@ -36,9 +36,9 @@ impl Attempts {
         // project.
         let scope =
             if leases.stopping.contains(task) { MoveScope::None } else { MoveScope::Project };
-        let host_run = HostRun { ran: &run.ran, template, body: &open_task.body, scope };
+        let host_run = HostRun { ran: &reported.ran, template, body: &open_task.body, scope };
         let verdict = leases.sched.judge_host(now, key, host_run);
-        let (HostVerdict::Move, Err(failure)) = (verdict, &run.ran.result) else {
+        let (HostVerdict::Move, Err(failure)) = (verdict, &reported.ran.result) else {
             return false;
         };
         leases.sched.remove(key);
@@ -46,7 +46,7 @@ impl Attempts {
         // Close the attempt, so that it is not accepted if it is reported again.
         (live.stage, live.closed_attempt) = (TaskStage::Ready, Some(attempt_no));
         leases.counts.add_move();
-        let event = TaskEvent::Moved(attempt_no, run.child, Box::new(failure.clone()));
+        let event = TaskEvent::Moved(attempt_no, reported.child, Box::new(failure.clone()));
         leases.history.add(now, task, event);
         journal.log(LogEvent::Repeated { task, cause: MOVED }, out);
         self.queues.requeue(state, leases, task, None);

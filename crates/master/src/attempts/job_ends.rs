@@ -263,7 +263,7 @@ impl Attempts {
         if next == NextJob::Same {
             return None;
         }
-        self.leases.end_speculative_run(state.key(task));
+        self.leases.end_speculative_execution(state.key(task));
         self.leases.cancel_at(child, state.key(task));
         let outcome = self.lose_attempt(now, journal, task, Loss::Evicted, out);
         self.leases.tasks.or_default(task).closed_attempt = Some(attempt_no);

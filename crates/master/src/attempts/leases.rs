@@ -23,7 +23,7 @@ use crate::attempts::data_writes::DataWrites;
 use crate::attempts::live_tasks::{LiveTasks, TaskStage};
 use crate::attempts::project_resources::without_project_resources;
 use crate::attempts::reserves::Reserves;
-use crate::attempts::returned_runs::RefusedAttempts;
+use crate::attempts::returned_attempts::RefusedAttempts;
 use crate::attempts::stopping::StoppingTasks;
 use crate::attempts::variants::Variants;
 use crate::chains::dependents::Dependents;
@@ -252,7 +252,7 @@ impl Leases {
     /// Cancels the attempt of a finished or cancelled task, without counting a lost attempt.
     pub fn cancel_attempt(&mut self, state: &DurableState, task: TaskId) {
         let key = state.key(task);
-        self.end_speculative_run(key);
+        self.end_speculative_execution(key);
         self.sched.forget(key);
         let Some(live) = self.tasks.remove(task) else {
             return;
@@ -287,7 +287,7 @@ impl Leases {
         if self.stopping.contains(task) || state.is_dependent(task) {
             return false;
         }
-        self.end_speculative_run(state.key(task));
+        self.end_speculative_execution(state.key(task));
         self.stopping.add(now, task, template.grace_time());
         self.outbox.stop(link, state.attempt(task, attempt_no));
         self.history.add(now, task, TaskEvent::Cancelled);

@@ -25,14 +25,14 @@ pub(crate) struct LiveTask {
     pub returned: u32,
     /// How many times a site has started the task without a new lease, for example while the master
     /// was unreachable. Not included in `attempts`.
-    pub site_runs: u8,
+    pub site_executions: u8,
     /// The task's variant. Set after an attempt has run out of a resource.
     pub variant: Option<TemplateId>,
     /// The number of consecutive attempts that requested a restart without saving a checkpoint.
     pub unsaved_restarts: u8,
     /// The run time of the leased attempt.
     pub clock: RunClock,
-    /// The run time of the speculative run, if there is one.
+    /// The run time of the speculative execution, if there is one.
     pub speculative_clock: RunClock,
     /// Attempts that were lost in this epoch.
     pub losses: u32,
@@ -204,6 +204,6 @@ impl LiveTask {
     pub fn begun_attempts(&self) -> u32 {
         let is_ahead = matches!(self.stage, TaskStage::Ahead { .. });
         self.attempts.saturating_sub(self.returned + u32::from(is_ahead))
-            + u32::from(self.site_runs)
+            + u32::from(self.site_executions)
     }
 }

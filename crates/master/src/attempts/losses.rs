@@ -15,7 +15,7 @@ use muster_sched::ChildId;
 use crate::attempts::Attempts;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
-use crate::attempts::results::ReportedRun;
+use crate::attempts::results::ReportedResult;
 use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, LogEvent};
@@ -73,7 +73,7 @@ impl Attempts {
             return self.lose_attempt(now, journal, task, loss, out);
         } else if self.leases.sched.speculative_child_of(attempt.key) == Some(child) {
             // Only the duplicate of a slow attempt was lost.
-            self.leases.end_speculative_run(attempt.key);
+            self.leases.end_speculative_execution(attempt.key);
         }
         None
     }
@@ -92,7 +92,7 @@ impl Attempts {
         let state = journal.state();
         let leases = &mut self.leases;
         let key = state.key(task);
-        if leases.continue_with_speculative_run(now, key, loss) {
+        if leases.continue_with_speculative_execution(now, key, loss) {
             return None;
         }
         // The child reports an aborted straggler as evicted, so restore the real cause.
@@ -209,9 +209,14 @@ impl Attempts {
 
 /// Ends an attempt that could not fetch the input `file`, which is an earlier task's output stored
 /// at a site. The task stays out of the queues until the file is available.
-pub(crate) fn suspend_for_output(now: Time, leases: &mut Leases, run: &ReportedRun, file: FileRef) {
-    let AttemptId { key, attempt_no } = run.attempt;
-    leases.sched.remove_file(run.child, file);
+pub(crate) fn suspend_for_output(
+    now: Time,
+    leases: &mut Leases,
+    reported: &ReportedResult,
+    file: FileRef,
+) {
+    let AttemptId { key, attempt_no } = reported.attempt;
+    leases.sched.remove_file(reported.child, file);
     leases.sched.remove(key);
     leases.tasks.or_default(key.task).stage = TaskStage::Ready;
     leases.counts.add_loss(Loss::NotStaged);

@@ -14,7 +14,7 @@ use crate::attempts::job_ends::JobEndTracker;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
 use crate::attempts::recovery::RecoveryWait;
-use crate::attempts::results::ReportedRun;
+use crate::attempts::results::ReportedResult;
 use crate::attempts::second_tries::SecondTries;
 use crate::attempts::suspects::Suspects;
 use crate::attempts::template_classes::TemplateClasses;
@@ -196,18 +196,18 @@ impl Queues {
         variants.for_task(state, tasks, task)
     }
 
-    /// Plans a second try with more of the resource that a run lacked. Returns the history event,
-    /// or `None` if a larger request would fit no worker or would not help.
+    /// Plans a second try with more of the resource that an attempt lacked. Returns the history
+    /// event, or `None` if a larger request would fit no worker or would not help.
     pub(super) fn plan_second_try(
         &mut self,
         state: &DurableState,
         leases: &mut Leases,
-        run: &ReportedRun,
+        reported: &ReportedResult,
     ) -> Option<TaskEvent> {
         let workers = self.workers(&leases.sched, &leases.children);
         let variants = &mut self.variants;
         let tasks = &mut leases.tasks;
-        self.second_tries.plan(state, workers, variants, tasks, run)
+        self.second_tries.plan(state, workers, variants, tasks, reported)
     }
 
     /// Records a task's resource usage, and occasionally recomputes the resources of the waiting

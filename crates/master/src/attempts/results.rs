@@ -1,20 +1,19 @@
 //! Handles results from children: decides whether to accept them, downloads their files, and
 //! creates outcomes.
 //!
-//! A result that a child has reported is called a *run*. It becomes the task's outcome in these
-//! steps:
+//! A [`ReportedResult`] becomes the task's outcome in these steps:
 //!
-//! 1. `judge_run` decides whether to accept the run. Even a *late* run, whose attempt no longer
-//!    holds the task's lease, may be accepted.
-//! 2. `take_run` starts to download the run's files. The run is then *arriving*.
-//! 3. `take_arrived` returns the run once it has nothing left to wait for. A run that never had to
-//!    wait skips this step.
-//! 4. `settle_run` acknowledges the run. If the task is retried or continues from a checkpoint,
-//!    there is no outcome yet.
+//! 1. `judge_result` decides whether to accept the result. Even a *late* result, whose attempt no
+//!    longer holds the task's lease, may be accepted.
+//! 2. `take_result` starts to download the result's files. The result is then *arriving*.
+//! 3. `take_arrived` returns the result once it has nothing left to wait for. A result that never
+//!    had to wait skips this step.
+//! 4. `settle_result` acknowledges the result. If the task is retried or continues from a
+//!    checkpoint, there is no outcome yet.
 //! 5. Otherwise, `conclude` builds the outcome.
 //!
-//! A task may run before the master has the outcomes of its predecessors. The run then also waits
-//! for those outcomes. It carries its basis, which must match the accepted results.
+//! A task may run before the master has the outcomes of its predecessors. The result then also
+//! waits for those outcomes. It carries its basis, which must match the accepted results.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,24 +30,24 @@ use crate::attempts::checkpoints::{continue_task, is_interruption, keep_for_retr
 use crate::attempts::data_writes::unwritten_destinations;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::{LiveTask, LiveTasks, TaskStage};
-use crate::attempts::returned_runs::has_later_checkpoint;
-use crate::attempts::verdict::{LateFacts, Rival, RunEnd, RunFacts, Verdict, judge};
+use crate::attempts::returned_attempts::has_later_checkpoint;
+use crate::attempts::verdict::{LateFacts, ResultFacts, ResultKind, Rival, Verdict, judge};
 use crate::chains::recompute::missing_site_output;
 use crate::files::site_outputs::foreman_peer;
 use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, LogEvent, MasterEvent};
 
-/// A run that a child has reported.
+/// A result that a child has reported.
 #[derive(Debug)]
-pub(crate) struct ReportedRun {
+pub(crate) struct ReportedResult {
     pub link: LinkId,
     pub child: ChildId,
     pub attempt: AttemptId,
     pub ran: Arc<RunResult>,
 }
 
-impl ReportedRun {
+impl ReportedResult {
     pub fn task(&self) -> TaskId {
         self.attempt.key.task
     }
@@ -70,45 +69,50 @@ impl Leases {
         }
     }
 
-    /// Decides whether to accept a run.
-    pub fn judge_run(&mut self, now: Time, state: &DurableState, run: &ReportedRun) -> Verdict {
-        let attempt = run.attempt;
-        let task = run.task();
-        // A slow task may be running twice: under its lease, and as a speculative copy. End
-        // whichever has not reported this run. Do that first, so that a winning copy takes over the
-        // lease and is not judged as late.
-        self.end_other_run(state, run);
-        let is_late = !self.tasks.is_leased(attempt, run.child);
-        judge(RunFacts {
-            end: classify_run(state, attempt, &run.ran),
-            is_dependent: state.is_dependent(task),
-            has_valid_basis: state.accepts_basis(task, attempt.attempt_no, run.ran.basis),
-            late: is_late.then(|| late_facts(now, state, &self.tasks, run)),
-        })
-    }
-
-    /// Ignores a run. Also closes its attempt, so that a copy of the attempt at another child
-    /// cannot become the task's lease.
-    pub fn ignore_run(&mut self, state: &DurableState, run: &ReportedRun) {
-        self.tasks.close_attempt(state, run.attempt);
-    }
-
-    /// Handles an accepted run. Returns the run if it is ready for `settle_run`. Returns `None` if
-    /// it must first wait for downloads, for its predecessors' outcomes, or for writes to site
-    /// storage.
-    pub fn take_run(
+    /// Decides whether to accept a result.
+    pub fn judge_result(
         &mut self,
         now: Time,
         state: &DurableState,
-        run: ReportedRun,
+        reported: &ReportedResult,
+    ) -> Verdict {
+        let attempt = reported.attempt;
+        let task = reported.task();
+        // A slow task may be running twice: under its lease, and as a speculative copy. End
+        // whichever has not reported this result. Do that first, so that a winning copy takes over
+        // the lease and is not judged as late.
+        self.end_other_execution(state, reported);
+        let is_late = !self.tasks.is_leased(attempt, reported.child);
+        judge(ResultFacts {
+            end: classify_result(state, attempt, &reported.ran),
+            is_dependent: state.is_dependent(task),
+            has_valid_basis: state.accepts_basis(task, attempt.attempt_no, reported.ran.basis),
+            late: is_late.then(|| late_facts(now, state, &self.tasks, reported)),
+        })
+    }
+
+    /// Ignores a result. Also closes its attempt, so that a copy of the attempt at another child
+    /// cannot become the task's lease.
+    pub fn ignore_result(&mut self, state: &DurableState, reported: &ReportedResult) {
+        self.tasks.close_attempt(state, reported.attempt);
+    }
+
+    /// Handles an accepted result. Returns the result if it is ready for `settle_result`. Returns
+    /// `None` if it must first wait for downloads, for its predecessors' outcomes, or for writes to
+    /// site storage.
+    pub fn take_result(
+        &mut self,
+        now: Time,
+        state: &DurableState,
+        reported: ReportedResult,
         verdict: Verdict,
         out: &mut Vec<Effect>,
-    ) -> Option<ReportedRun> {
-        let key = run.attempt.key;
-        let run_result = &*run.ran;
+    ) -> Option<ReportedResult> {
+        let key = reported.attempt.key;
+        let run_result = &*reported.ran;
         let is_current = verdict == Verdict::Accept;
         let is_interrupted = is_interruption(state, key.task, run_result);
-        let files = files_to_fetch(&self.children, run.child, run_result);
+        let files = files_to_fetch(&self.children, reported.child, run_result);
         if is_current {
             self.sched.note_run(now, key, run_result);
             if is_interrupted {
@@ -119,22 +123,22 @@ impl Leases {
                 self.sched.complete(key, wall);
             }
         }
-        self.children.mark_held(run.child, key);
+        self.children.mark_held(reported.child, key);
         if run_result.result.is_ok() && !state.successors.is_empty() {
-            self.note_predecessor_at(state, key.task, run.child);
+            self.note_predecessor_at(state, key.task, reported.child);
         }
         let destination = unwritten_destinations(state, key.task, run_result).first();
         let has_arrived = files.is_empty() && !state.is_dependent(key.task);
         let must_wait = !has_arrived || destination.is_some();
-        // A late run replaces the task's current attempt. Cancel that attempt here, unless the run
-        // becomes the outcome immediately, in which case `conclude` cancels it.
+        // A late result replaces the task's current attempt. Cancel that attempt here, unless the
+        // result becomes the outcome immediately, in which case `conclude` cancels it.
         if !is_current && (is_interrupted || must_wait) {
-            self.replace_attempt(state, run.attempt);
+            self.replace_attempt(state, reported.attempt);
         }
         if !must_wait {
-            return Some(run);
+            return Some(reported);
         }
-        self.begin_arrival(now, state, run, files, out);
+        self.begin_arrival(now, state, reported, files, out);
         if let Some(first_destination) = destination.filter(|_| has_arrived) {
             self.writes.add(key.task, first_destination);
         }
@@ -146,12 +150,12 @@ impl Leases {
         &mut self,
         now: Time,
         state: &DurableState,
-        run: ReportedRun,
+        reported: ReportedResult,
         files: BTreeMap<Digest, u64>,
         out: &mut Vec<Effect>,
     ) {
-        let ReportedRun { link, child, ran: run_result, .. } = run;
-        let AttemptId { key, attempt_no } = run.attempt;
+        let ReportedResult { link, child, ran: run_result, .. } = reported;
+        let AttemptId { key, attempt_no } = reported.attempt;
         if is_interruption(state, key.task, &run_result) && self.sched.child_of(key).is_some() {
             self.arrivals.hold_slot(key.task);
         }
@@ -186,7 +190,7 @@ impl Leases {
             outdated_attempts: task_state.outdated_attempts,
             outdated_cores_milli: task_state.outdated_cores_milli,
             returned: task_state.returned,
-            site_runs: task_state.site_runs,
+            site_executions: task_state.site_executions,
             unsaved_restarts: task_state.unsaved_restarts,
             losses: task_state.losses,
             variant: task_state.variant,
@@ -249,12 +253,17 @@ impl Leases {
         self.arrivals.resume_deferred(&self.tasks, &self.children, out)
     }
 
-    /// Builds a task's outcome from its final run, and cancels any other attempt at the task.
-    pub fn conclude(&mut self, state: &DurableState, run: ReportedRun, attempts: u32) -> Outcome {
-        let task = run.task();
-        let attempt_no = run.attempt.attempt_no;
-        let ReportedRun { child, ran: run_result, .. } = run;
-        if !self.tasks.is_leased(run.attempt, child) {
+    /// Builds a task's outcome from its final result, and cancels any other attempt at the task.
+    pub fn conclude(
+        &mut self,
+        state: &DurableState,
+        reported: ReportedResult,
+        attempts: u32,
+    ) -> Outcome {
+        let task = reported.task();
+        let attempt_no = reported.attempt.attempt_no;
+        let ReportedResult { child, ran: run_result, .. } = reported;
+        if !self.tasks.is_leased(reported.attempt, child) {
             self.cancel_attempt(state, task);
         }
         let site =
@@ -282,7 +291,7 @@ impl Attempts {
         journal: &MasterJournal,
         task: TaskId,
         out: &mut Vec<Effect>,
-    ) -> Option<ReportedRun> {
+    ) -> Option<ReportedResult> {
         let state = journal.state();
         let leases = &mut self.leases;
         let TaskStage::Arriving { attempt_no, result } = leases.tasks.stage_of(task)? else {
@@ -296,8 +305,8 @@ impl Attempts {
             return None;
         }
         let attempt = state.attempt(task, *attempt_no);
-        // Check that the run used the accepted results of its predecessors. This was not possible
-        // before they all had outcomes.
+        // Check that the attempt used the accepted results of its predecessors. This was not
+        // possible before they all had outcomes.
         if !state.accepts_basis(task, *attempt_no, result.ran.basis) {
             self.discard_attempt(now, journal, attempt, out);
             return None;
@@ -311,42 +320,42 @@ impl Attempts {
             return None;
         };
         leases.end_arrival(attempt, &result);
-        Some(ReportedRun { link: result.link, child: result.child, attempt, ran: result.ran })
+        Some(ReportedResult { link: result.link, child: result.child, attempt, ran: result.ran })
     }
 
-    /// Acknowledges a fully downloaded run. Returns `None` if the task continues or is retried.
-    /// Otherwise makes `run` the task's final result, and returns the task's attempt count.
-    pub fn settle_run(
+    /// Acknowledges a fully downloaded result. Returns `None` if the task continues or is retried.
+    /// Otherwise makes `reported` the task's final result, and returns the task's attempt count.
+    pub fn settle_result(
         &mut self,
         now: Time,
         journal: &mut MasterJournal,
-        run: &mut ReportedRun,
+        reported: &mut ReportedResult,
         out: &mut Vec<Effect>,
     ) -> Option<u32> {
-        let attempt = run.attempt;
-        let task = run.task();
+        let attempt = reported.attempt;
+        let task = reported.task();
         // The acknowledgement is held until the records below are durable, because it lets the
         // child drop its copy.
-        self.leases.outbox.acknowledge(run.link, attempt);
+        self.leases.outbox.acknowledge(reported.link, attempt);
         // Read the saved time now, because the code below replaces the checkpoint.
         let open_task = journal.state().open.get(&task)?;
         let template = open_task.template;
         let saved_time = open_task.body.saved_time();
         let failures = open_task.body.progress.as_ref().map_or(0, |progress| progress.failures);
-        if is_interruption(journal.state(), task, &run.ran) {
+        if is_interruption(journal.state(), task, &reported.ran) {
             let Attempts { leases, queues } = self;
-            let continued = continue_task(now, journal, leases, queues, run, out);
+            let continued = continue_task(now, journal, leases, queues, reported, out);
             leases.tasks.close_attempt(journal.state(), attempt);
             // If the task continues in a new attempt (`Ok`), the `?` returns `None`. Otherwise the
-            // reason why it cannot continue becomes the run's result.
-            Arc::make_mut(&mut run.ran).result = Err(continued.err()?);
+            // reason why it cannot continue becomes the attempt's result.
+            Arc::make_mut(&mut reported.ran).result = Err(continued.err()?);
         }
-        if run.ran.result.is_err() && self.requeue_failed(now, journal, run, out) {
+        if reported.ran.result.is_err() && self.requeue_failed(now, journal, reported, out) {
             self.leases.tasks.close_attempt(journal.state(), attempt);
             return None;
         }
-        self.leases.note_old_cores(journal.state(), run);
-        let run_result = &mut run.ran;
+        self.leases.note_old_cores(journal.state(), reported);
+        let run_result = &mut reported.ran;
         if run_result.interruption.is_some() {
             if run_result.result.is_err() {
                 keep_for_retry(journal, task, run_result, out);
@@ -368,11 +377,11 @@ impl Attempts {
         &mut self,
         now: Time,
         journal: &mut MasterJournal,
-        run: &ReportedRun,
+        reported: &ReportedResult,
         out: &mut Vec<Effect>,
     ) -> bool {
-        let task = run.task();
-        let attempt_no = run.attempt.attempt_no;
+        let task = reported.task();
+        let attempt_no = reported.attempt.attempt_no;
         let leases = &mut self.leases;
         let Some((template, open_task)) = journal.state().task_with_template(task) else {
             return false;
@@ -386,21 +395,23 @@ impl Attempts {
             progress.is_some_and(|progress| progress.last_failure >= Some(attempt_no));
         // Prefer a "second try", which does not use up one of the task's retries. The task gets one
         // if it hit a limit that the user has since changed, or if it can have more resources.
-        let second_try = if leases.has_hit_old_limit(journal.state(), run) {
-            keep_for_retry(journal, task, &run.ran, out);
+        let second_try = if leases.has_hit_old_limit(journal.state(), reported) {
+            keep_for_retry(journal, task, &reported.ran, out);
             Some(TaskEvent::Retried(attempt_no))
         } else {
-            self.queues.plan_second_try(journal.state(), leases, run)
+            self.queues.plan_second_try(journal.state(), leases, reported)
         };
         let (event, cause, child_to_avoid) = if let Some(event) = second_try {
             (event, "too_little", None)
-        } else if (has_retries || is_already_counted) && run.ran.result != Err(Failure::Cancelled) {
+        } else if (has_retries || is_already_counted)
+            && reported.ran.result != Err(Failure::Cancelled)
+        {
             if !is_already_counted {
-                keep_for_retry(journal, task, &run.ran, out);
+                keep_for_retry(journal, task, &reported.ran, out);
                 journal
                     .record_before_assignments(MasterEvent::AttemptFailed(task, attempt_no), out);
             }
-            (TaskEvent::Retried(attempt_no), "failed", Some(run.child))
+            (TaskEvent::Retried(attempt_no), "failed", Some(reported.child))
         } else {
             return false;
         };
@@ -409,7 +420,7 @@ impl Attempts {
         journal.log(LogEvent::Repeated { task, cause }, out);
         // Dequeue the task first. After a late result, it may still be queued with the resources
         // that proved too small.
-        leases.sched.remove(run.attempt.key);
+        leases.sched.remove(reported.attempt.key);
         self.queues.requeue(journal.state(), leases, task, child_to_avoid);
         true
     }
@@ -448,8 +459,8 @@ fn files_to_fetch(
     }
 }
 
-/// Classifies a run as a success, a failure, or one of the kinds of missing input.
-fn classify_run(state: &DurableState, attempt: AttemptId, run_result: &RunResult) -> RunEnd {
+/// Classifies a result as a success, a failure, or one of the kinds of missing input.
+fn classify_result(state: &DurableState, attempt: AttemptId, run_result: &RunResult) -> ResultKind {
     let task = attempt.key.task;
     let is_outdated = || {
         attempt.attempt_no.epoch < state.epoch
@@ -458,23 +469,28 @@ fn classify_run(state: &DurableState, attempt: AttemptId, run_result: &RunResult
             })
     };
     match (&run_result.result, missing_site_output(state, task, run_result)) {
-        (Ok(()), _) => RunEnd::Success,
-        (_, Some(file)) => RunEnd::LacksSiteOutput(file),
-        (Err(Failure::InputMissing(_)), None) if is_outdated() => RunEnd::LacksOutdatedInput,
-        (Err(Failure::InputMissing(_)), None) => RunEnd::LacksInput,
-        (Err(_), None) => RunEnd::Failure,
+        (Ok(()), _) => ResultKind::Success,
+        (_, Some(file)) => ResultKind::LacksSiteOutput(file),
+        (Err(Failure::InputMissing(_)), None) if is_outdated() => ResultKind::LacksOutdatedInput,
+        (Err(Failure::InputMissing(_)), None) => ResultKind::LacksInput,
+        (Err(_), None) => ResultKind::Failure,
     }
 }
 
-/// Collects the facts needed to judge a late run, including the work that competes with it.
-fn late_facts(now: Time, state: &DurableState, tasks: &LiveTasks, run: &ReportedRun) -> LateFacts {
-    let attempt = run.attempt;
-    let child = run.child;
-    let run_result = &*run.ran;
-    let task = run.task();
+/// Collects the facts needed to judge a late result, including the work that competes with it.
+fn late_facts(
+    now: Time,
+    state: &DurableState,
+    tasks: &LiveTasks,
+    reported: &ReportedResult,
+) -> LateFacts {
+    let attempt = reported.attempt;
+    let child = reported.child;
+    let run_result = &*reported.ran;
+    let task = reported.task();
     let saved_time =
         |run_result: &RunResult| run_result.checkpoint().map(|checkpoint| checkpoint.run_time);
-    // `other` loses if it was interrupted, and this run has succeeded or saved more progress.
+    // `other` loses if it was interrupted, and this attempt has succeeded or saved more progress.
     let is_behind = |other: &RunResult| {
         is_interruption(state, task, other)
             && (run_result.result.is_ok() || saved_time(other) < saved_time(run_result))
@@ -493,7 +509,7 @@ fn late_facts(now: Time, state: &DurableState, tasks: &LiveTasks, run: &Reported
     LateFacts {
         may_exist,
         is_held_elsewhere: tasks.holder_of(task).is_some_and(|holder| holder != child),
-        has_later_checkpoint: may_exist && has_later_checkpoint(now, state, tasks, run),
+        has_later_checkpoint: may_exist && has_later_checkpoint(now, state, tasks, reported),
         rival,
     }
 }

@@ -13,7 +13,7 @@ use muster_proto::{AttemptId, Resources, TaskId, TemplateId};
 
 use crate::DurableState;
 use crate::attempts::live_tasks::LiveTasks;
-use crate::attempts::results::ReportedRun;
+use crate::attempts::results::ReportedResult;
 use crate::attempts::variants::{KnownWorkers, VariantSettings, Variants};
 use crate::views::history::TaskEvent;
 
@@ -54,21 +54,21 @@ impl SecondTries {
         self.tasks.remove(&task);
     }
 
-    /// Plans a second try after a run that lacked memory, disk or a CPU instruction. Returns the
-    /// history event, or `None` if no worker has what the task needs or a rerun would not help.
+    /// Plans a second try after an attempt that lacked memory, disk or a CPU instruction. Returns
+    /// the history event, or `None` if no worker has what the task needs or a rerun would not help.
     pub fn plan(
         &mut self,
         state: &DurableState,
         workers: KnownWorkers<'_>,
         variants: &mut Variants,
         tasks: &mut LiveTasks,
-        run: &ReportedRun,
+        reported: &ReportedResult,
     ) -> Option<TaskEvent> {
-        let task = run.task();
-        let attempt_no = run.attempt.attempt_no;
-        let failure = run.ran.result.as_ref().err()?;
+        let task = reported.task();
+        let attempt_no = reported.attempt.attempt_no;
+        let failure = reported.ran.result.as_ref().err()?;
         if let Failure::Exhausted { resource, limit, .. } = *failure {
-            let granted = granted_amount(state, variants, tasks, run.attempt, resource);
+            let granted = granted_amount(state, variants, tasks, reported.attempt, resource);
             let failed_amount = granted.unwrap_or(0).max(limit);
             let (submitted_id, submitted) = submitted_template(state, task)?;
             let wanted = wanted_amount(variants, submitted, resource, failed_amount)?;
@@ -90,7 +90,7 @@ impl SecondTries {
             self.tasks.insert(task, SecondTry { resource, failed_amount, wanted });
             Some(TaskEvent::NeedsMore(attempt_no, resource))
         } else if let Failure::Signal(SIGILL) | Failure::Exit(SIGILL_EXIT_CODE) = failure {
-            let level = run.ran.measured.processor_level;
+            let level = reported.ran.measured.processor_level;
             require_newer_cpu(state, workers, variants, tasks, task, level)?;
             Some(TaskEvent::NeedsProcessor(attempt_no, level))
         } else {

@@ -79,7 +79,7 @@ impl Leases {
     /// Returns whether the task had an attempt.
     fn withdraw(&mut self, state: &DurableState, task: TaskId) -> bool {
         let key = state.key(task);
-        self.end_speculative_run(key);
+        self.end_speculative_execution(key);
         let stage =
             self.tasks.get_mut(task).map(|task_state| std::mem::take(&mut task_state.stage));
         let Some((attempt_no, child)) = stage.and_then(|stage| self.end_stage(state, task, stage))
@@ -156,7 +156,8 @@ impl Attempts {
         Some(child)
     }
 
-    /// Discards an attempt that is based on a rejected run of a predecessor, and requeues its task.
+    /// Discards an attempt that is based on a rejected result of a predecessor, and requeues its
+    /// task.
     pub fn discard_attempt(
         &mut self,
         now: Time,

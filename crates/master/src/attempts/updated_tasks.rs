@@ -13,7 +13,7 @@ use muster_sched::ChildId;
 use super::Attempts;
 use super::leases::Leases;
 use super::live_tasks::TaskStage;
-use super::results::ReportedRun;
+use super::results::ReportedResult;
 use crate::DurableState;
 
 impl Attempts {
@@ -99,26 +99,30 @@ impl Leases {
     }
 
     /// Records in a result how many cores its attempt had, if the task's request has changed since.
-    pub(super) fn note_old_cores(&self, state: &DurableState, run: &mut ReportedRun) {
-        if let Some(task_state) = self.tasks.get(run.task())
-            && run.attempt.attempt_no.n == task_state.outdated_attempts
-            && let Some((template, _)) = state.task_with_template(run.task())
+    pub(super) fn note_old_cores(&self, state: &DurableState, reported: &mut ReportedResult) {
+        if let Some(task_state) = self.tasks.get(reported.task())
+            && reported.attempt.attempt_no.n == task_state.outdated_attempts
+            && let Some((template, _)) = state.task_with_template(reported.task())
             && template.request().resources.cores_milli != task_state.outdated_cores_milli
         {
-            std::sync::Arc::make_mut(&mut run.ran).measured.cores_milli =
+            std::sync::Arc::make_mut(&mut reported.ran).measured.cores_milli =
                 task_state.outdated_cores_milli;
         }
     }
 
     /// Returns whether an attempt failed at a limit that has been raised since it was leased.
-    pub(super) fn has_hit_old_limit(&self, state: &DurableState, run: &ReportedRun) -> bool {
-        let Some((template, open_task)) = state.task_with_template(run.task()) else {
+    pub(super) fn has_hit_old_limit(
+        &self,
+        state: &DurableState,
+        reported: &ReportedResult,
+    ) -> bool {
+        let Some((template, open_task)) = state.task_with_template(reported.task()) else {
             return false;
         };
         // A new limit of 0 means no limit.
         let is_raised = |old: u64, new: u64| new == 0 || old < new;
-        self.is_outdated(state, run.task(), run.attempt.attempt_no)
-            && match run.ran.result {
+        self.is_outdated(state, reported.task(), reported.attempt.attempt_no)
+            && match reported.ran.result {
                 Err(Failure::TimeLimit) => {
                     // Earlier attempts may have used part of the time limit.
                     let time_used =
@@ -126,7 +130,7 @@ impl Leases {
                     template
                         .policy
                         .wall_max
-                        .is_none_or(|limit| time_used + run.ran.measured.wall < limit)
+                        .is_none_or(|limit| time_used + reported.ran.measured.wall < limit)
                 }
                 Err(Failure::Exhausted { resource: Resource::Memory, limit, .. }) => {
                     is_raised(limit, template.resources.memory_bytes)

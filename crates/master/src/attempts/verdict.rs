@@ -6,10 +6,10 @@
 
 use muster_proto::task::FileRef;
 
-/// What the master knows when a child reports the result of an attempt (a "run" in this module).
+/// What the master knows when a child reports the result of an attempt.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RunFacts {
-    pub end: RunEnd,
+pub(crate) struct ResultFacts {
+    pub end: ResultKind,
     /// Whether the task still depends on a predecessor that has no outcome. The task can have run
     /// anyway, because a site may run a whole chain of tasks before the master accepts any result.
     pub is_dependent: bool,
@@ -21,7 +21,7 @@ pub(crate) struct RunFacts {
 
 /// How an attempt ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RunEnd {
+pub(crate) enum ResultKind {
     Success,
     /// A failure or an interruption.
     Failure,
@@ -35,7 +35,7 @@ pub(crate) enum RunEnd {
     LacksInput,
 }
 
-/// Extra facts about a late run, one whose attempt is not the task's current lease.
+/// Extra facts about a late result, one whose attempt is not the task's current lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LateFacts {
     /// Whether the attempt is plausible: the task is unfinished, the master may have created the
@@ -43,36 +43,37 @@ pub(crate) struct LateFacts {
     pub may_exist: bool,
     /// Whether another child holds an attempt at the task.
     pub is_held_elsewhere: bool,
-    /// Whether the run has saved more progress than the task's checkpoint and current attempt have.
+    /// Whether the late attempt has saved more progress than the task's checkpoint and current
+    /// attempt have.
     pub has_later_checkpoint: bool,
     pub rival: Rival,
 }
 
-/// What a late run competes with.
+/// What a late result competes with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rival {
     /// The task has had no attempt since the master started.
     Nothing,
-    /// An earlier report of the same run, whose files are arriving.
+    /// An earlier report of the same result, whose files are arriving.
     SameResult,
-    /// The task is queued or leased again, or the files of an interrupted run with less progress
-    /// than the late run are arriving.
+    /// The task is queued or leased again, or the files of an interrupted attempt with less
+    /// progress than the late result are arriving.
     UnfinishedWork,
-    /// The result of another run, whose files are arriving.
+    /// Another result, whose files are arriving.
     OtherResult,
 }
 
-/// What the master does with a run. The child gets an acknowledgement in every case.
+/// What the master does with a result. The child gets an acknowledgement in every case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// The run is accepted as the result of the current lease.
+    /// The result is accepted under the current lease.
     Accept,
-    /// The run is accepted, and replaces any other attempt at the task.
+    /// The result is accepted, and replaces any other attempt at the task.
     AcceptLate,
-    /// The run has no effect on the task.
+    /// The result has no effect on the task.
     Ignore,
-    /// The run used predecessor results that were not accepted. The task waits for its predecessors
-    /// again.
+    /// The attempt used predecessor results that were not accepted. The task waits for its
+    /// predecessors again.
     Discard,
     /// The task runs again when this file is available.
     AwaitOutput(FileRef),
@@ -80,9 +81,9 @@ pub(crate) enum Verdict {
     Restage,
 }
 
-/// Returns the verdict on a run.
-pub(crate) fn judge(facts: RunFacts) -> Verdict {
-    let lacks_input = !matches!(facts.end, RunEnd::Success | RunEnd::Failure);
+/// Returns the verdict on a result.
+pub(crate) fn judge(facts: ResultFacts) -> Verdict {
+    let lacks_input = !matches!(facts.end, ResultKind::Success | ResultKind::Failure);
     // Do not blame a task for a missing input while its predecessors have no outcomes. The site may
     // have lost the predecessors' outputs before the master received them.
     if !facts.has_valid_basis || facts.is_dependent && lacks_input {
@@ -90,13 +91,13 @@ pub(crate) fn judge(facts: RunFacts) -> Verdict {
     }
     let Some(late) = facts.late else {
         return match facts.end {
-            RunEnd::LacksSiteOutput(file) => Verdict::AwaitOutput(file),
-            RunEnd::LacksOutdatedInput => Verdict::Restage,
-            RunEnd::Success | RunEnd::Failure | RunEnd::LacksInput => Verdict::Accept,
+            ResultKind::LacksSiteOutput(file) => Verdict::AwaitOutput(file),
+            ResultKind::LacksOutdatedInput => Verdict::Restage,
+            ResultKind::Success | ResultKind::Failure | ResultKind::LacksInput => Verdict::Accept,
         };
     };
     // A task that still waits for predecessors is leased only to the site that runs them. If that
-    // is now another site, the predecessors' current runs are there too, so ignore this run.
+    // is now another site, the predecessors' current attempts are there too, so ignore this result.
     if !late.may_exist || facts.is_dependent && late.is_held_elsewhere {
         return Verdict::Ignore;
     }
@@ -106,7 +107,7 @@ pub(crate) fn judge(facts: RunFacts) -> Verdict {
         // can wait for it.
         Rival::Nothing => !lacks_input || late.has_later_checkpoint,
         // Ignore a failure, because another attempt may still succeed.
-        Rival::UnfinishedWork => facts.end == RunEnd::Success || late.has_later_checkpoint,
+        Rival::UnfinishedWork => facts.end == ResultKind::Success || late.has_later_checkpoint,
         Rival::OtherResult => false,
     };
     if is_accepted { Verdict::AcceptLate } else { Verdict::Ignore }
@@ -114,14 +115,14 @@ pub(crate) fn judge(facts: RunFacts) -> Verdict {
 
 #[cfg(test)]
 mod tests {
+    use super::ResultKind::{Failure, LacksInput, LacksOutdatedInput, LacksSiteOutput, Success};
     use super::Rival::{Nothing, OtherResult, SameResult, UnfinishedWork};
-    use super::RunEnd::{Failure, LacksInput, LacksOutdatedInput, LacksSiteOutput, Success};
     use super::Verdict::{Accept, AcceptLate, AwaitOutput, Discard, Ignore, Restage};
     use super::*;
 
     const FILE: FileRef = FileRef { digest: muster_proto::Digest([7; 32]), bytes: 1 };
-    const CURRENT: RunFacts =
-        RunFacts { end: Success, is_dependent: false, has_valid_basis: true, late: None };
+    const CURRENT: ResultFacts =
+        ResultFacts { end: Success, is_dependent: false, has_valid_basis: true, late: None };
     const LATE: LateFacts = LateFacts {
         may_exist: true,
         is_held_elsewhere: false,
@@ -130,7 +131,7 @@ mod tests {
     };
 
     #[test]
-    fn current_run_is_accepted_unless_its_inputs_were_wrong() {
+    fn current_result_is_accepted_unless_its_inputs_were_wrong() {
         for (end, awaits_predecessor, used_accepted_inputs, expected) in [
             (Success, false, true, Accept),
             (Failure, true, true, Accept),
@@ -140,7 +141,7 @@ mod tests {
             (LacksInput, true, true, Discard),
             (Success, false, false, Discard),
         ] {
-            let facts = RunFacts {
+            let facts = ResultFacts {
                 end,
                 is_dependent: awaits_predecessor,
                 has_valid_basis: used_accepted_inputs,
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn late_run_is_accepted_if_it_is_ahead_of_its_rival() {
+    fn late_result_is_accepted_if_it_is_ahead_of_its_rival() {
         for (end, has_later_checkpoint, rival, expected) in [
             (Failure, false, Nothing, AcceptLate),
             (LacksInput, false, Nothing, Ignore),
@@ -162,7 +163,7 @@ mod tests {
             (Success, false, OtherResult, Ignore),
         ] {
             let late = Some(LateFacts { has_later_checkpoint, rival, ..LATE });
-            let facts = RunFacts { end, late, ..CURRENT };
+            let facts = ResultFacts { end, late, ..CURRENT };
             assert_eq!(judge(facts), expected, "{facts:?}");
         }
     }
@@ -176,7 +177,7 @@ mod tests {
             (true, false, true, AcceptLate),
         ] {
             let late = Some(LateFacts { may_exist: is_plausible, is_held_elsewhere, ..LATE });
-            let facts = RunFacts { is_dependent: awaits_predecessor, late, ..CURRENT };
+            let facts = ResultFacts { is_dependent: awaits_predecessor, late, ..CURRENT };
             assert_eq!(judge(facts), expected, "{facts:?}");
         }
     }

@@ -13,7 +13,7 @@
 //! ```
 //!
 //! This module decides which tasks are leased ahead. `attempts::successor_attempts` tracks their
-//! attempts, and `durable::predecessor_runs` decides whether their results are accepted.
+//! attempts, and `durable::predecessor_results` decides whether their results are accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,7 +56,7 @@ impl SiteDependencies {
         let predecessors =
             BTreeSet::from_iter(dependencies.iter().map(|dependency| dependency.last));
         // Exclude tasks with side effects. If the master rejects a predecessor's result, it discards
-        // the runs that used that result, but it cannot undo their side effects.
+        // the executions that used that result, but it cannot undo their side effects.
         let has_no_side_effects = |task: &TaskId| {
             let with_template = state.task_with_template(*task);
             with_template.is_some_and(|(template, _)| !template.has_side_effects())

@@ -20,7 +20,7 @@ use muster_proto::{
 use serde::{Deserialize, Serialize};
 
 use crate::durable::identity::NewIncarnation;
-use crate::durable::predecessor_runs::LeasedAhead;
+use crate::durable::predecessor_results::LeasedAhead;
 use crate::durable::snapshot::StatePart;
 use crate::users::submit_table::SubmitPart;
 use crate::{LaterTasks, MovedTasks};

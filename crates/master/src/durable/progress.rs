@@ -146,7 +146,8 @@ impl DurableState {
     }
 }
 
-/// Returns `body` for a fresh run: with its made inputs, but without the state of earlier attempts.
+/// Returns `body` for a fresh execution: with its made inputs, but without the state of earlier
+/// attempts.
 pub(crate) fn without_attempts(mut body: TaskBody) -> TaskBody {
     if let Some(progress) = &mut body.progress {
         (progress.checkpoint, progress.failures, progress.last_failure) = (None, 0, None);

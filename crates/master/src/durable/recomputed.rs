@@ -57,7 +57,8 @@ impl RecomputedOutputs {
         if !made_input.files.iter().any(is_lost) {
             return None;
         }
-        // The new run may have produced different files in a directory, so the list is rebuilt.
+        // The new execution may have produced different files in a directory, so the list is
+        // rebuilt.
         let renamed = |output: &ReturnedFile| {
             Some(InputFile {
                 name: output.name.moved(&made_input.output, &made_input.name)?,

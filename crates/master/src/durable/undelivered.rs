@@ -92,7 +92,7 @@ impl UndeliveredOutcomes {
 }
 
 impl UndeliveredOutcome {
-    /// Encodes an outcome if it has a run result. The outputs are split off and stay decoded.
+    /// Encodes an outcome if it has a `RunResult`. The outputs are split off and stay decoded.
     ///
     /// A result from an older worker may list its files in another layout (a non-default
     /// `list_layout`). Its outputs cannot be split off, so it is not encoded.
@@ -146,7 +146,7 @@ impl UndeliveredOutcome {
         outputs.filter_map(ReturnedFile::stored_for_user).chain(streams)
     }
 
-    /// Returns the task's outputs, or `None` if it ended without an accepted run.
+    /// Returns the task's outputs, or `None` if it ended without an accepted result.
     pub fn outputs(&self) -> Option<&[ReturnedFile]> {
         match self {
             UndeliveredOutcome::Decoded(outcome) => outputs_of(outcome),
@@ -176,7 +176,7 @@ impl EncodedOutcome {
     }
 }
 
-/// Returns a task's outputs, or `None` if it ended without an accepted run.
+/// Returns a task's outputs, or `None` if it ended without an accepted result.
 pub(crate) fn outputs_of(outcome: &Outcome) -> Option<&[ReturnedFile]> {
     match &outcome.kind {
         OutcomeKind::Ran { ran: run_result, .. } => Some(&run_result.outputs),

@@ -13,7 +13,7 @@ use muster_proto::wire::Retention;
 use muster_proto::{Digest, LinkId, Peer, Role};
 use muster_sched::{ChildId, ChildRegistry};
 
-use crate::attempts::results::ReportedRun;
+use crate::attempts::results::ReportedResult;
 use crate::files::{Files, Sites};
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
@@ -36,9 +36,14 @@ pub(crate) struct UnrecordedOutputs(Vec<(Peer, Vec<FileRef>)>);
 impl UnrecordedOutputs {
     /// Notes the site outputs of an accepted result. Tells the foreman to retain these files, so
     /// that they survive when the foreman drops the result.
-    pub fn add_run(&mut self, state: &DurableState, sites: &mut Sites<'_>, run: &ReportedRun) {
-        let files: Vec<FileRef> = run.ran.staying().collect();
-        let peer = sites.children.peer_of(run.child);
+    pub fn add_result(
+        &mut self,
+        state: &DurableState,
+        sites: &mut Sites<'_>,
+        reported: &ReportedResult,
+    ) {
+        let files: Vec<FileRef> = reported.ran.staying().collect();
+        let peer = sites.children.peer_of(reported.child);
         let Some(peer) = peer.filter(|_| !files.is_empty()).cloned() else {
             return;
         };
@@ -46,8 +51,8 @@ impl UnrecordedOutputs {
         // store.
         if retains_outputs(&peer) {
             for file in &files {
-                sites.retain(state, run.link, file.digest);
-                sites.sched.add_file(run.child, *file);
+                sites.retain(state, reported.link, file.digest);
+                sites.sched.add_file(reported.child, *file);
             }
         }
         self.0.push((peer, files));
@@ -110,14 +115,14 @@ impl Files {
 impl Sites<'_> {
     /// Tells a child again which outputs to retain. Called when the child repeats a result that the
     /// master has already accepted.
-    pub fn repeat_retention(&mut self, state: &DurableState, run: &ReportedRun) {
-        let peer = self.children.peer_of(run.child);
+    pub fn repeat_retention(&mut self, state: &DurableState, reported: &ReportedResult) {
+        let peer = self.children.peer_of(reported.child);
         let is_held = |file: &FileRef| {
             let output = state.site_outputs.get(&file.digest);
             output.is_some_and(|output| Some(&output.holder) == peer)
         };
-        for file in run.ran.staying().filter(is_held) {
-            self.retain(state, run.link, file.digest);
+        for file in reported.ran.staying().filter(is_held) {
+            self.retain(state, reported.link, file.digest);
         }
     }
 

@@ -14,7 +14,7 @@ use muster_sched::{ChildId, ResultFetchEnd};
 
 use crate::attempts::live_tasks::TaskStage;
 use crate::attempts::losses::suspend_for_output;
-use crate::attempts::results::ReportedRun;
+use crate::attempts::results::ReportedResult;
 use crate::attempts::verdict::Verdict;
 use crate::chains::recompute::update_inputs;
 use crate::{Effect, Master};
@@ -101,7 +101,7 @@ impl Master {
             Arc::make_mut(&mut ran).stored_at.clear();
         }
         let ReportSource { link, child, attempt } = source;
-        self.accept_run(now, ReportedRun { link, child, attempt, ran }, out)
+        self.handle_result(now, ReportedResult { link, child, attempt, ran }, out)
     }
 
     fn on_lost(&mut self, now: Time, source: ReportSource, loss: Loss, out: &mut Vec<Effect>) {
@@ -113,44 +113,44 @@ impl Master {
         self.record_outcome_if_any(now, outcome, out);
     }
 
-    /// Judges a run and acts on the verdict. Returns the outcome if the task ends immediately.
-    fn accept_run(
+    /// Judges a result and acts on the verdict. Returns the outcome if the task ends immediately.
+    fn handle_result(
         &mut self,
         now: Time,
-        run: ReportedRun,
+        reported: ReportedResult,
         out: &mut Vec<Effect>,
     ) -> Option<Outcome> {
-        self.attempts.adopt_reserved_run(now, &mut self.journal, &run, out);
+        self.attempts.adopt_reserved_result(now, &mut self.journal, &reported, out);
         let state = self.journal.state();
         let attempts = &mut self.attempts;
-        let attempt = run.attempt;
-        let task = run.task();
-        let verdict = attempts.leases.judge_run(now, state, &run);
+        let attempt = reported.attempt;
+        let task = reported.task();
+        let verdict = attempts.leases.judge_result(now, state, &reported);
         let is_requeued_for_host_fault = verdict == Verdict::Accept
-            && attempts.move_if_host_fails(now, &self.journal, &run, out);
+            && attempts.move_if_host_fails(now, &self.journal, &reported, out);
         let leases = &mut attempts.leases;
         match verdict {
             Verdict::Accept if is_requeued_for_host_fault => {}
-            // Return without acknowledging. An accepted run is acknowledged once its files are
+            // Return without acknowledging. An accepted result is acknowledged once its files are
             // downloaded.
             Verdict::Accept | Verdict::AcceptLate => {
-                let run = leases.take_run(now, state, run, verdict, out)?;
-                return self.accept_result(now, run, out);
+                let reported = leases.take_result(now, state, reported, verdict, out)?;
+                return self.accept_result(now, reported, out);
             }
             Verdict::Ignore => {
-                leases.sites().repeat_retention(state, &run);
-                leases.ignore_run(state, &run);
+                leases.sites().repeat_retention(state, &reported);
+                leases.ignore_result(state, &reported);
             }
-            // The run used results of predecessors that the master did not accept.
+            // The attempt used results of predecessors that the master did not accept.
             Verdict::Discard => {
                 let current = leases.tasks().stage_of(task).and_then(TaskStage::attempt);
-                if current == Some((attempt.attempt_no, run.child)) {
+                if current == Some((attempt.attempt_no, reported.child)) {
                     self.attempts.discard_attempt(now, &self.journal, attempt, out);
                 }
             }
             // The task needs another task's output, and runs again when that file is available.
             Verdict::AwaitOutput(file) => {
-                suspend_for_output(now, leases, &run, file);
+                suspend_for_output(now, leases, &reported, file);
                 self.wait_for_output(now, task, file.digest, out);
             }
             // The task runs again with the current versions of its inputs.
@@ -159,7 +159,7 @@ impl Master {
                 self.lose_attempt(now, task, Loss::NotStaged, out);
             }
         }
-        self.attempts.leases.outbox.acknowledge(run.link, attempt);
+        self.attempts.leases.outbox.acknowledge(reported.link, attempt);
         None
     }
 
@@ -171,8 +171,8 @@ impl Master {
         task: TaskId,
         out: &mut Vec<Effect>,
     ) -> Option<Outcome> {
-        let run = self.attempts.take_arrived(now, &self.journal, task, out)?;
-        self.accept_result(now, run, out)
+        let reported = self.attempts.take_arrived(now, &self.journal, task, out)?;
+        self.accept_result(now, reported, out)
     }
 
     /// Accepts a fully downloaded result, which becomes the outcome unless the task runs again. The
@@ -181,14 +181,15 @@ impl Master {
     fn accept_result(
         &mut self,
         now: Time,
-        mut run: ReportedRun,
+        mut reported: ReportedResult,
         out: &mut Vec<Effect>,
     ) -> Option<Outcome> {
-        let attempt_count = self.attempts.settle_run(now, &mut self.journal, &mut run, out)?;
+        let attempt_count =
+            self.attempts.settle_result(now, &mut self.journal, &mut reported, out)?;
         let state = self.journal.state();
         let leases = &mut self.attempts.leases;
-        self.files.unrecorded.add_run(state, &mut leases.sites(), &run);
-        Some(leases.conclude(state, run, attempt_count))
+        self.files.unrecorded.add_result(state, &mut leases.sites(), &reported);
+        Some(leases.conclude(state, reported, attempt_count))
     }
 
     pub(super) fn finish_fetch(

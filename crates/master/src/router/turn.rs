@@ -213,7 +213,13 @@ impl Master {
         }
         let Attempts { leases, queues } = &mut self.attempts;
         for placement in stragglers.speculative_copies {
-            leases.assign_speculative_run(now, &mut self.journal, &queues.variants, placement, out);
+            leases.assign_speculative_execution(
+                now,
+                &mut self.journal,
+                &queues.variants,
+                placement,
+                out,
+            );
         }
     }
 }

@@ -52,7 +52,7 @@ fn m10_an_earlier_reader_of_the_lost_bytes_is_reported() {
 }
 
 #[test]
-fn m10_mixing_outputs_of_two_runs_is_reported() {
+fn m10_mixing_outputs_of_two_executions_is_reported() {
     let (mut harness, site) = master_with_site_output();
     harness.submit_reader(template(0), 1, SITE_OUTPUT);
     let reader = harness.take_assigned(site)[0];
@@ -69,7 +69,7 @@ fn m10_mixing_outputs_of_two_runs_is_reported() {
     harness.succeed(site, retry);
 
     // No task has read the lost version. The report then names the producer as `earlier_reader`,
-    // which means that the producer's outputs come from two different runs.
+    // which means that the producer's outputs come from two different executions.
     let mixed_input = last_mixed_input(&harness).expect("the outcome reports a mixed input");
     assert_eq!((mixed_input.producer, mixed_input.earlier_reader), (TaskId(1), TaskId(1)));
 }

@@ -97,7 +97,8 @@ fn copy_rejects_the_originals_result_of_a_dependent_task() {
     let rerun = harness.take_assigned(worker)[0];
     harness.succeed(worker, rerun);
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
-    // The original (epoch 2) ran task 2 after its own run of task 1, not after the copy's rerun.
+    // The original (epoch 2) ran task 2 after its own execution of task 1, not after the copy's
+    // rerun.
     harness.succeed(foreman, (TaskId(2), attempt_no(2, 1)));
     assert_eq!(finished_tasks(&harness), [TaskId(1)]);
 }

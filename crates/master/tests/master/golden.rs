@@ -8,7 +8,7 @@ use muster_master::{
 };
 use muster_proto::numbering::Numbering;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind, Resource};
-use muster_proto::submit::{RowRun, SubmitKey};
+use muster_proto::submit::{RowRange, SubmitKey};
 use muster_proto::task::FailureLimit;
 use muster_proto::task::{Checkpoint, InputFile, InputKind, MadeInput, TaskBody};
 use muster_proto::wire::{DrainWindow, KnownState, SubmitRecord};
@@ -194,9 +194,9 @@ const NAMES: [&str; 64] = [
 ];
 
 fn saved_submit() -> SavedSubmit {
-    let run = RowRun { first: TaskId(10), row: 300, count: 2, digest: 7 };
+    let rows = RowRange { first: TaskId(10), row: 300, count: 2, digest: 7 };
     let record =
-        SubmitRecord { key: SubmitKey([7; 16]), at_ms: 1 << 40, note: vec![1], runs: vec![run] };
+        SubmitRecord { key: SubmitKey([7; 16]), at_ms: 1 << 40, note: vec![1], runs: vec![rows] };
     SavedSubmit { person: Some("carol".to_owned()), record, next_row: 302, sweep_bytes: 0 }
 }
 

@@ -48,18 +48,18 @@ fn chain(steps: u64) -> (Harness, LinkId) {
     (harness, site)
 }
 
-/// Returns the basis of a successor that used the result of `run`.
-fn basis_after(attempt: TaskAttempt, run: &RunResult) -> Basis {
+/// Returns the basis of a successor that used `run_result`.
+fn basis_after(attempt: TaskAttempt, run_result: &RunResult) -> Basis {
     let (task, attempt_no) = attempt;
     let mut lease = LeaseAhead { attempt_no, awaited: vec![task], basis: Basis::default() };
-    lease.follow(task, Some((attempt_no, run)));
+    lease.follow(task, Some((attempt_no, run_result)));
     lease.basis
 }
 
-/// Returns the successful result of a successor that used the result of `run`.
-fn success_after(attempt: TaskAttempt, run: &RunResult) -> Arc<RunResult> {
+/// Returns the successful result of a successor that used `run_result`.
+fn success_after(attempt: TaskAttempt, run_result: &RunResult) -> Arc<RunResult> {
     let mut result = ran(Ok(()), &[]);
-    Arc::make_mut(&mut result).basis = basis_after(attempt, run);
+    Arc::make_mut(&mut result).basis = basis_after(attempt, run_result);
     result
 }
 

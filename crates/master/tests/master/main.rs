@@ -16,7 +16,7 @@ mod harness;
 mod job_ends;
 mod keys;
 mod leases_ahead;
-mod long_runs;
+mod long_attempts;
 mod output_cache;
 mod pacing;
 mod queue_limits;

@@ -108,7 +108,7 @@ fn the_interval_holds_for_the_next_template_of_a_submit() {
 }
 
 #[test]
-fn a_speculative_run_at_a_site_counts_for_the_limit() {
+fn a_speculative_execution_at_a_site_counts_for_the_limit() {
     for (running_max, is_permitted) in [(1, false), (2, true)] {
         let mut harness = Harness::new();
         let site = harness.add_foreman("f1");
@@ -126,7 +126,7 @@ fn a_speculative_run_at_a_site_counts_for_the_limit() {
 }
 
 #[test]
-fn the_interval_after_a_speculative_run_at_a_site_begins_with_its_start() {
+fn the_interval_after_a_speculative_execution_at_a_site_begins_with_its_start() {
     let mut harness = Harness::new();
     let site = harness.add_foreman("f1");
     harness.submit_tasks(paced_template(), 2);
@@ -137,7 +137,7 @@ fn the_interval_after_a_speculative_run_at_a_site_begins_with_its_start() {
 
     harness.advance(Span::secs(60));
     assert_eq!(take_assigned_ids(&mut harness, worker), []);
-    // This second start report is for the speculative run.
+    // This second start report is for the speculative execution.
     harness.start(site, &[first(1)]);
     harness.advance(Span::secs(2));
     assert_eq!(take_assigned_ids(&mut harness, worker), [2]);
@@ -166,8 +166,8 @@ fn paced_template() -> Template {
     }
 }
 
-/// Returns a site's request for a speculative run of task 1. The master permits the run by sending
-/// the same frame back.
+/// Returns a site's request for a speculative execution of task 1. The master permits the execution
+/// by sending the same frame back.
 fn speculation_request() -> Speculate {
     Speculate { master: MASTER, attempts: vec![first(1)] }
 }

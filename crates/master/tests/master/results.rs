@@ -241,7 +241,7 @@ fn a_child_cannot_mark_the_lease_of_another_as_started() {
     let holder = harness.add_worker("w1", 12);
     let other = harness.add_worker("w2", 2);
     let attempts = harness.take_assigned(holder);
-    // Ten quick runs set the mean run time. An attempt is aborted at 150% of that mean, counted
+    // Ten quick attempts set the mean run time. An attempt is aborted at 150% of that mean, counted
     // from its start, so an abort shows that the master has accepted the report of a start.
     let (unfinished, quick) = attempts.split_at(2);
     for attempt in quick {
@@ -276,7 +276,7 @@ fn a_straggler_gets_more_time_with_each_abort() {
     assert_eq!(aborts(&mut harness), 1);
     let retry = harness.take_assigned(other);
     harness.start(other, &retry);
-    // The limit is now about 3.5 s, because the mean includes the aborted run's time.
+    // The limit is now about 3.5 s, because the mean includes the aborted attempt's time.
     harness.advance(Span::millis(3_300));
     assert_eq!(aborts(&mut harness), 1, "the retry is not aborted yet");
     harness.advance(Span::millis(300));

@@ -1,5 +1,5 @@
-//! Tests for speculative runs: if the user enables them, a straggler is started a second time on
-//! another worker. Otherwise, a straggler is aborted and retried.
+//! Tests for speculative executions: if the user enables them, a straggler is started a second time
+//! on another worker. Otherwise, a straggler is aborted and retried.
 
 use muster_proto::limits::WORKER_GRACE;
 use muster_proto::outcome::Loss;
@@ -11,7 +11,7 @@ use crate::harness::{Harness, TaskAttempt, cancelled, peer, template};
 /// time, so a quick worker gets a copy of the same attempt.
 ///
 /// Returns the harness, the slow worker, the quick worker and the straggler's attempt.
-fn master_with_speculative_run() -> (Harness, LinkId, LinkId, TaskAttempt) {
+fn master_with_speculative_execution() -> (Harness, LinkId, LinkId, TaskAttempt) {
     let mut harness = Harness::new();
     let mut speculative_template = template(0);
     speculative_template.policy.fast_abort_percent = Some(200);
@@ -32,9 +32,9 @@ fn master_with_speculative_run() -> (Harness, LinkId, LinkId, TaskAttempt) {
 }
 
 #[test]
-fn first_result_wins_and_the_other_run_is_cancelled() {
+fn first_result_wins_and_the_other_execution_is_cancelled() {
     for speculative_wins in [false, true] {
-        let (mut harness, slow, quick, straggler) = master_with_speculative_run();
+        let (mut harness, slow, quick, straggler) = master_with_speculative_execution();
         let (winner, loser) = if speculative_wins { (quick, slow) } else { (slow, quick) };
         harness.succeed(winner, straggler);
         assert_eq!(cancelled(&harness.take_frames(loser)), [straggler]);
@@ -67,8 +67,11 @@ fn s1_a_straggler_at_a_full_site_runs_a_second_time_at_another() {
 
         harness.advance(Span::secs(10));
 
-        let second_runs = harness.take_assigned(idle);
-        assert_eq!(Vec::from_iter(second_runs.iter().map(|attempt| attempt.0)), [straggler.0]);
+        let second_executions = harness.take_assigned(idle);
+        assert_eq!(
+            Vec::from_iter(second_executions.iter().map(|attempt| attempt.0)),
+            [straggler.0]
+        );
         let is_aborted = cancelled(&harness.take_frames(slow)) == [*straggler];
         assert_eq!(is_aborted, !speculation);
     }
@@ -82,11 +85,11 @@ fn add_site(harness: &mut Harness, name: &str, cores: u32) -> LinkId {
 }
 
 #[test]
-fn task_is_retried_only_after_both_runs_are_lost() {
-    let (mut harness, slow, quick, straggler) = master_with_speculative_run();
+fn task_is_retried_only_after_both_executions_are_lost() {
+    let (mut harness, slow, quick, straggler) = master_with_speculative_execution();
     harness.disconnect(slow);
     harness.advance(WORKER_GRACE);
-    // The 11 original runs and the speculative copy, but no retry yet.
+    // The 11 original executions and the speculative copy, but no retry yet.
     assert_eq!(harness.counts().attempts, 12);
     harness.lose(quick, straggler, Loss::Evicted);
     let retries = harness.take_assigned(quick);
@@ -98,13 +101,13 @@ fn task_is_retried_only_after_both_runs_are_lost() {
 
 #[test]
 fn attempt_is_not_adopted_after_its_late_failure_was_acknowledged() {
-    let (mut harness, slow, quick, straggler) = master_with_speculative_run();
+    let (mut harness, slow, quick, straggler) = master_with_speculative_execution();
     harness.disconnect(slow);
     harness.disconnect(quick);
     harness.advance(WORKER_GRACE);
     let slow = harness.connect(&peer(Role::Worker, "slow"));
-    // Both runs share one attempt. Once this failure is acknowledged, the master must not take up
-    // (adopt) the run that continues on the other worker.
+    // Both executions share one attempt. Once this failure is acknowledged, the master must not
+    // take up (adopt) the execution that continues on the other worker.
     harness.fail(slow, straggler);
 
     let quick = harness.reconnect_running(&peer(Role::Worker, "quick"), straggler, Span::ZERO);
@@ -114,7 +117,7 @@ fn attempt_is_not_adopted_after_its_late_failure_was_acknowledged() {
 
 #[test]
 fn speculative_result_is_accepted_after_a_reconnect() {
-    let (mut harness, slow, quick, straggler) = master_with_speculative_run();
+    let (mut harness, slow, quick, straggler) = master_with_speculative_execution();
     harness.disconnect(quick);
     let quick = harness.connect(&peer(Role::Worker, "quick"));
     harness.succeed(quick, straggler);
@@ -123,8 +126,8 @@ fn speculative_result_is_accepted_after_a_reconnect() {
 }
 
 #[test]
-fn reconnected_original_run_continues_if_it_has_run_longer() {
-    let (mut harness, slow, quick, straggler) = master_with_speculative_run();
+fn reconnected_original_continues_if_it_has_run_longer() {
+    let (mut harness, slow, quick, straggler) = master_with_speculative_execution();
     harness.disconnect(slow);
     harness.advance(WORKER_GRACE);
 

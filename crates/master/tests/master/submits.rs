@@ -166,5 +166,5 @@ fn query(
 /// Returns the submit's tasks as ranges of `(first task, first row, count)`. For example, `(1, 0,
 /// 3)` means that tasks 1 to 3 have rows 0 to 2.
 fn row_ranges(record: &SubmitRecord) -> Vec<(u64, u64, u64)> {
-    record.runs.iter().map(|run| (run.first.0, run.row, run.count)).collect()
+    record.runs.iter().map(|rows| (rows.first.0, rows.row, rows.count)).collect()
 }

@@ -15,10 +15,10 @@ fn a_host_without_the_program_fails_no_task_and_is_named() {
     let mut harness = Harness::new();
     let hosts = [("bad", Err(Failure::NotFound)), ("good", Ok(()))];
 
-    let runs_per_worker = run_all(&mut harness, 200, &hosts);
+    let attempts_per_worker = run_all(&mut harness, 200, &hosts);
 
     assert_eq!(count_done(&harness), 200);
-    assert!(runs_per_worker[0] < 10, "{runs_per_worker:?}");
+    assert!(attempts_per_worker[0] < 10, "{runs_per_worker:?}");
     let notes = notes_of(&mut harness);
     assert!(notes.contains("fails on bad"), "{notes}");
 }
@@ -28,10 +28,10 @@ fn tasks_move_away_from_a_host_where_they_fail_immediately() {
     let mut harness = Harness::new();
     let hosts = [("bad", Err(Failure::Exit(1))), ("good", Ok(()))];
 
-    let runs_per_worker = run_all(&mut harness, 200, &hosts);
+    let attempts_per_worker = run_all(&mut harness, 200, &hosts);
 
     assert_eq!(count_done(&harness), 200);
-    assert!(runs_per_worker[0] < 15, "{runs_per_worker:?}");
+    assert!(attempts_per_worker[0] < 15, "{runs_per_worker:?}");
 }
 
 #[test]
@@ -43,11 +43,11 @@ fn tasks_that_cannot_start_wait_for_the_workers_of_another_sites_pool() {
         harness.list_held(south, &[]);
         harness.receive(south, PoolCapacity { workers: pool_capacity });
 
-        let runs_per_worker = run_all(&mut harness, tasks, &[("bad", Err(Failure::NotFound))]);
+        let attempts_per_worker = run_all(&mut harness, tasks, &[("bad", Err(Failure::NotFound))]);
 
         // If the other site's pool cannot start workers, each task runs once and fails for good.
         if pool_capacity == 0 {
-            assert_eq!((harness.outcomes().len(), runs_per_worker[0]), (tasks, tasks));
+            assert_eq!((harness.outcomes().len(), attempts_per_worker[0]), (tasks, tasks));
             continue;
         }
         assert_eq!(harness.outcomes().len(), 0);
@@ -98,31 +98,34 @@ fn on_a_single_host_nothing_runs_twice() {
     // Two workers on the same host.
     let hosts = [0, 1].map(|_| ("only", Err(Failure::Exit(127))));
 
-    let runs_per_worker = run_all(&mut harness, 50, &hosts);
+    let attempts_per_worker = run_all(&mut harness, 50, &hosts);
 
     assert_eq!(harness.outcomes().len(), 50);
-    assert_eq!(runs_per_worker.iter().sum::<usize>(), 50);
+    assert_eq!(attempts_per_worker.iter().sum::<usize>(), 50);
 }
 
 #[test]
-fn a_submit_that_fails_everywhere_ends_with_few_extra_runs_and_blames_no_host() {
+fn a_submit_that_fails_everywhere_ends_with_few_extra_attempts_and_blames_no_host() {
     for failure in [Failure::NotFound, Failure::Exit(1)] {
         let mut harness = Harness::new();
         let hosts = ["a", "b", "c"].map(|host| (host, Err(failure.clone())));
 
-        let runs_per_worker = run_all(&mut harness, 200, &hosts);
+        let attempts_per_worker = run_all(&mut harness, 200, &hosts);
 
         assert_eq!(harness.outcomes().len(), 200);
-        // Allow some extra runs, because a failed task is tried on other hosts until tasks have
+        // Allow some extra attempts, because a failed task is tried on other hosts until tasks have
         // failed there too.
-        assert!(runs_per_worker.iter().sum::<usize>() < 280, "{failure:?}: {runs_per_worker:?}");
+        assert!(
+            attempts_per_worker.iter().sum::<usize>() < 280,
+            "{failure:?}: {runs_per_worker:?}"
+        );
         assert_eq!(notes_of(&mut harness), "");
     }
 }
 
-/// Runs `tasks` tasks on one-core workers, and returns the number of runs per worker. Each entry of
-/// `hosts` gives a worker's host name and the result of every task there. Time advances in steps of
-/// `ROUND`. Failures are immediate, and successes take five rounds.
+/// Runs `tasks` tasks on one-core workers, and returns the number of attempts per worker. Each
+/// entry of `hosts` gives a worker's host name and the result of every task there. Time advances in
+/// steps of `ROUND`. Failures are immediate, and successes take five rounds.
 fn run_all(
     harness: &mut Harness,
     tasks: usize,
@@ -141,7 +144,7 @@ fn run_for(
     let links =
         Vec::from_iter((hosts.iter().enumerate()).map(|(n, host)| add_host(harness, n, host.0)));
     harness.submit_tasks(template(0), tasks);
-    let mut runs_per_worker = vec![0; hosts.len()];
+    let mut attempts_per_worker = vec![0; hosts.len()];
     for round in 0..rounds {
         for (n, (_, result)) in hosts.iter().enumerate() {
             // A good host reports only in every fifth round, because its tasks take time.
@@ -149,10 +152,10 @@ fn run_for(
                 continue;
             }
             for attempt in harness.take_assigned(links[n]) {
-                let mut run = ran(result.clone(), &[]);
-                Arc::make_mut(&mut run).measured.wall = ROUND;
-                harness.end(links[n], attempt, AttemptEnd::Ran(run));
-                runs_per_worker[n] += 1;
+                let mut run_result = ran(result.clone(), &[]);
+                Arc::make_mut(&mut run_result).measured.wall = ROUND;
+                harness.end(links[n], attempt, AttemptEnd::Ran(run_result));
+                attempts_per_worker[n] += 1;
             }
         }
         if harness.outcomes().len() == tasks {
@@ -160,7 +163,7 @@ fn run_for(
         }
         harness.advance(ROUND);
     }
-    runs_per_worker
+    attempts_per_worker
 }
 
 fn add_host(harness: &mut Harness, number: usize, host: &str) -> LinkId {

@@ -16,7 +16,7 @@ use muster_transfer::StoreHandle;
 use muster_transport::clock::{Clock, wall_ms};
 use muster_transport::identity::Credentials;
 use muster_transport::tasks::Tasks;
-use muster_worker::{RunId, RunnerCommand, RunnerEvent, Worker, WorkerConfig};
+use muster_worker::{ExecutionId, RunnerCommand, RunnerEvent, Worker, WorkerConfig};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::sleep;
 
@@ -51,7 +51,7 @@ pub fn start(tasks: &mut Tasks, credentials: Credentials, parent: SocketAddr, st
             results,
             slot: Arc::default(),
             kills: BTreeMap::new(),
-            runs: Tasks::new(),
+            executions: Tasks::new(),
         },
         local_inputs,
         shutdown: Box::pin(std::future::pending()),
@@ -66,23 +66,23 @@ pub fn start(tasks: &mut Tasks, credentials: Credentials, parent: SocketAddr, st
     });
 }
 
-/// Simulates runs with timers, one run at a time.
+/// Simulates executions with timers, one execution at a time.
 struct WaitingRunner {
     results: mpsc::Sender<RunnerEvent>,
     slot: Arc<Mutex<()>>,
-    /// One sender per run. Dropping the sender kills the run.
-    kills: BTreeMap<RunId, oneshot::Sender<()>>,
-    runs: Tasks,
+    /// One sender per execution. Dropping the sender kills the execution.
+    kills: BTreeMap<ExecutionId, oneshot::Sender<()>>,
+    executions: Tasks,
 }
 
 impl WaitingRunner {
-    fn start(&mut self, run: RunId, duration: Span) {
+    fn start(&mut self, execution: ExecutionId, duration: Span) {
         let (kill, killed) = oneshot::channel();
         self.kills.retain(|_, sender| !sender.is_closed());
-        self.kills.insert(run, kill);
+        self.kills.insert(execution, kill);
         let slot = Arc::clone(&self.slot);
         let results = self.results.clone();
-        self.runs.spawn("waiting run", async move {
+        self.executions.spawn("waiting run", async move {
             let wait = async {
                 let _slot = slot.lock().await;
                 sleep(Duration::from_micros(duration.0)).await;
@@ -94,7 +94,8 @@ impl WaitingRunner {
                 end = wait => end,
                 _ = killed => AttemptEnd::Lost(Loss::WorkerFault),
             };
-            let event = RunnerEvent::Ended { run, end: Some(end), missing_inputs: Vec::new() };
+            let event =
+                RunnerEvent::Ended { execution, end: Some(end), missing_inputs: Vec::new() };
             results.send(event).await.ok();
         });
     }
@@ -106,15 +107,17 @@ impl LocalEffects<RunnerCommand> for WaitingRunner {
             RunnerCommand::Start(start) => {
                 let seconds =
                     start.argv.iter().last().and_then(|argument| argument.parse::<f64>().ok());
-                self.start(start.run, Span((seconds.unwrap_or(0.0) * 1e6) as u64));
+                self.start(start.execution, Span((seconds.unwrap_or(0.0) * 1e6) as u64));
             }
-            RunnerCommand::Kill(run, _) | RunnerCommand::Stop(run) => drop(self.kills.remove(&run)),
+            RunnerCommand::Kill(execution, _) | RunnerCommand::Stop(execution) => {
+                drop(self.kills.remove(&execution))
+            }
             RunnerCommand::ReadOutput(read) => {
                 let event = RunnerEvent::OutputRead(read, Err(OutputUnavailable::NoFile));
                 self.results.try_send(event).ok();
             }
-            // A recall applies only to runs that have not started. This runner treats every run as
-            // started, even while it waits for the slot.
+            // A recall applies only to executions that have not started. This runner treats every
+            // execution as started, even while it waits for the slot.
             RunnerCommand::Recall(_) | RunnerCommand::Extend(..) | RunnerCommand::FreeSpace => {}
         }
     }

@@ -7,7 +7,7 @@
 //! The namespace is created by a slot's supervisor. Changing the namespace means replacing that
 //! process.
 
-use muster_executor::{Confinement, RunSpec, UserNamespace};
+use muster_executor::{Confinement, ExecutionSpec, UserNamespace};
 
 /// When to give an attempt a user namespace, so that its large inputs need not be copied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,10 +34,10 @@ impl OverlayRule {
     /// A policy that never creates a user namespace for an overlay.
     pub const NEVER: Self = Self { when: Overlay::Never, copies_bytes_max: 0, cores_milli: 0 };
 
-    /// Returns whether a run's supervisor should create a user namespace for an overlay.
-    pub(super) fn namespace_for(&self, run: &RunSpec) -> UserNamespace {
-        let slots = self.cores_milli / run.shared.cores_milli.max(1);
-        let copy_bytes = || run.overlay_bytes().saturating_mul(slots.max(1).into());
+    /// Returns whether an execution's supervisor should create a user namespace for an overlay.
+    pub(super) fn namespace_for(&self, execution: &ExecutionSpec) -> UserNamespace {
+        let slots = self.cores_milli / execution.shared.cores_milli.max(1);
+        let copy_bytes = || execution.overlay_bytes().saturating_mul(slots.max(1).into());
         let is_wanted = match self.when {
             Overlay::Never => false,
             Overlay::Auto => copy_bytes() > self.copies_bytes_max,
@@ -61,8 +61,8 @@ impl KnownConfinements {
         *self.entry_mut(namespace) = Some(confinement);
     }
 
-    /// Returns whether a supervisor with the confinement `current` must be replaced for a run that
-    /// wants `namespace`.
+    /// Returns whether a supervisor with the confinement `current` must be replaced for an
+    /// execution that wants `namespace`.
     ///
     /// A supervisor with `MountNamespace` is privileged and can mount overlays, so it is kept.
     /// Any other supervisor is replaced, unless that is known to change nothing. For example, if

@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
 
-use muster_executor::{ExitReason, FinishedRun, SharedSpec};
+use muster_executor::{ExitReason, FinishedExecution, SharedSpec};
 use muster_proto::nodes::JobLayout;
 use muster_proto::task::variables::BATCH_JOB;
 use muster_transport::host::{read_output, variable};
@@ -74,11 +74,11 @@ impl OwnedJob {
         self.node_file.path()
     }
 
-    /// Returns the condition in which a run has left the job. Blocks after a failure, to ask the
-    /// other nodes.
+    /// Returns the condition in which an execution has left the job. Blocks after a failure, to ask
+    /// the other nodes.
     pub(super) fn condition_after(
         &self,
-        finished: &FinishedRun,
+        finished: &FinishedExecution,
         shared: &SharedSpec,
     ) -> JobCondition {
         // Scripts for `sbatch` name their files after `SLURM_JOB_ID`, so two must not share a job.

@@ -9,27 +9,27 @@ use std::io;
 use std::sync::Arc;
 
 use muster_executor::{
-    Confinement, Decoder, ExitReason, FinishedRun, ForkServer, FromSupervisor, RunSpec, SharedSpec,
-    ToSupervisor, UserNamespace, encode,
+    Confinement, Decoder, ExecutionSpec, ExitReason, FinishedExecution, ForkServer, FromSupervisor,
+    SharedSpec, ToSupervisor, UserNamespace, encode,
 };
 use muster_proto::Digest;
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::task::InputFile;
 use muster_transfer::store_handle::{StoreHandle, StoreResult};
 use muster_transport::runtime::ThreadPool;
-use muster_worker::{RunId, RunnerEvent};
+use muster_worker::{ExecutionId, RunnerEvent};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 
 use super::overlay::{KnownConfinements, OverlayRule};
 use super::owned_job::{JobCondition, OwnedJob};
-use super::translate::run_end;
+use super::translate::attempt_end;
 
 /// Size of the buffer for reading from a supervisor. A typical result takes a few hundred bytes.
 const READ_BYTES: usize = 16 << 10;
-/// Maximum total size of the small outputs that one run returns in memory. Further outputs are
-/// stored as separate files.
+/// Maximum total size of the small outputs that one execution returns in memory. Further outputs
+/// are stored as separate files.
 const SMALL_OUTPUT_BYTES_MAX: u64 = 1 << 20;
 
 /// The async task that serves one slot.
@@ -37,7 +37,7 @@ pub(super) struct SlotTask {
     pub(super) number: u32,
     pub(super) fork_server: Arc<ForkServer>,
     pub(super) requests: mpsc::Receiver<ToSupervisor>,
-    pub(super) finished_runs: mpsc::Sender<RunId>,
+    pub(super) finished_executions: mpsc::Sender<ExecutionId>,
     pub(super) event_sender: mpsc::Sender<RunnerEvent>,
     pub(super) overlay: OverlayRule,
     pub(super) owned_job: Option<Arc<OwnedJob>>,
@@ -54,24 +54,24 @@ struct SupervisorConnection {
     confinement: Confinement,
     /// Whether the supervisor has a user namespace only to mount inputs as an overlay file system.
     is_for_overlay: bool,
-    /// A pending run that needs a supervisor with a different namespace.
-    deferred_run: Option<ToSupervisor>,
+    /// A pending execution that needs a supervisor with a different namespace.
+    deferred_execution: Option<ToSupervisor>,
     decoder: Decoder,
     buffer: Vec<u8>,
     /// Buffer for encoded requests.
     frame: Vec<u8>,
-    /// The settings that consecutive runs share, as last sent to the supervisor. They are only
-    /// resent when they change.
+    /// The settings that consecutive executions share, as last sent to the supervisor. They are
+    /// only resent when they change.
     shared: Arc<SharedSpec>,
-    /// Runs that the supervisor was given and has not reported as finished.
-    runs: VecDeque<AssignedRun>,
-    /// Whether storing a run's small outputs has failed. The run's `Finished` message, which comes
-    /// next, then gets the exit reason `DiskFull`.
+    /// Executions that the supervisor was given and has not reported as finished.
+    executions: VecDeque<AssignedExecution>,
+    /// Whether storing an execution's small outputs has failed. The execution's `Finished` message,
+    /// which comes next, then gets the exit reason `DiskFull`.
     has_lost_outputs: bool,
 }
 
-struct AssignedRun {
-    run: RunId,
+struct AssignedExecution {
+    execution: ExecutionId,
     inputs: Vec<InputFile>,
 }
 
@@ -79,13 +79,13 @@ struct AssignedRun {
 struct RunnerGone;
 
 impl SlotTask {
-    /// Serves the slot until the task runner is dropped. Every run is reported as ended, whatever
-    /// happens to its supervisor.
+    /// Serves the slot until the task runner is dropped. Every execution is reported as ended,
+    /// whatever happens to its supervisor.
     pub(super) async fn serve(mut self) {
         let mut supervisor: Option<SupervisorConnection> = None;
         loop {
             let deferred =
-                supervisor.as_mut().and_then(|connection| connection.deferred_run.take());
+                supervisor.as_mut().and_then(|connection| connection.deferred_execution.take());
             let result = match (&mut supervisor, deferred) {
                 (_, Some(request)) => {
                     supervisor = None;
@@ -93,10 +93,12 @@ impl SlotTask {
                 }
                 (Some(connection), None) => self.exchange(connection).await,
                 (None, None) => match self.requests.recv().await {
-                    Some(ToSupervisor::Run(run)) => {
-                        self.start_supervisor(&mut supervisor, ToSupervisor::Run(run)).await
+                    Some(ToSupervisor::Execute(execution)) => {
+                        self.start_supervisor(&mut supervisor, ToSupervisor::Execute(execution))
+                            .await
                     }
-                    // Ignore these requests, because the run that they refer to is already over.
+                    // Ignore these requests, because the execution that they refer to is already
+                    // over.
                     Some(
                         ToSupervisor::Shared(_)
                         | ToSupervisor::Cancel { .. }
@@ -114,18 +116,19 @@ impl SlotTask {
                 Ok(Ok(())) => {}
                 Ok(Err(RunnerGone)) => return,
                 Err(error) => {
-                    let Some(SupervisorConnection { runs, fork_server_id, .. }) = supervisor.take()
+                    let Some(SupervisorConnection { executions, fork_server_id, .. }) =
+                        supervisor.take()
                     else {
                         continue;
                     };
                     let loss = self.diagnose_supervisor_death(fork_server_id).await;
-                    tracing::warn!(slot = self.number, lost = runs.len(), %loss, %error, "a slot supervisor died");
+                    tracing::warn!(slot = self.number, lost = executions.len(), %loss, %error, "a slot supervisor died");
                     let condition = match self.owned_job {
                         Some(_) => JobCondition::Spent,
                         None => JobCondition::Usable,
                     };
                     self.end_job_unless_usable(condition).await;
-                    if self.report_lost(runs, loss).await.is_err() {
+                    if self.report_lost(executions, loss).await.is_err() {
                         return;
                     }
                 }
@@ -133,7 +136,8 @@ impl SlotTask {
         }
     }
 
-    /// Starts a supervisor and gives it its first run. If that fails, the run is reported as lost.
+    /// Starts a supervisor and gives it its first execution. If that fails, the execution is
+    /// reported as lost.
     async fn start_supervisor(
         &mut self,
         supervisor: &mut Option<SupervisorConnection>,
@@ -144,8 +148,8 @@ impl SlotTask {
         match self.connect(namespace).await {
             Ok((stream, fork_server_id, confinement)) => {
                 self.confinements.record(namespace, confinement);
-                // A supervisor keeps copies of inputs for later runs. A new supervisor removes its
-                // predecessor's copies, so report that they now take 0 bytes.
+                // A supervisor keeps copies of inputs for later executions. A new supervisor
+                // removes its predecessor's copies, so report that they now take 0 bytes.
                 self.report_copy_bytes(0).await;
                 let connection = supervisor.insert(SupervisorConnection {
                     stream,
@@ -153,12 +157,12 @@ impl SlotTask {
                     confinement,
                     is_for_overlay: namespace == UserNamespace::ForOverlay
                         && confinement == Confinement::UserNamespace,
-                    deferred_run: None,
+                    deferred_execution: None,
                     decoder: Decoder::default(),
                     buffer: vec![0; READ_BYTES],
                     frame: Vec::new(),
                     shared: Arc::default(),
-                    runs: VecDeque::new(),
+                    executions: VecDeque::new(),
                     has_lost_outputs: false,
                 });
                 connection.send(request, &self.store).await?;
@@ -166,10 +170,13 @@ impl SlotTask {
             }
             Err(error) => {
                 tracing::warn!(slot = self.number, %error, "a slot supervisor cannot be started; an attempt is lost");
-                let ToSupervisor::Run(run) = request else {
+                let ToSupervisor::Execute(execution) = request else {
                     return Ok(Ok(()));
                 };
-                let assigned = AssignedRun { run: RunId(run.run_id), inputs: Vec::new() };
+                let assigned = AssignedExecution {
+                    execution: ExecutionId(execution.execution_id),
+                    inputs: Vec::new(),
+                };
                 let loss = if is_no_space(&error) { Loss::DiskFull } else { Loss::HostFault };
                 Ok(self.report_lost(VecDeque::from([assigned]), loss).await)
             }
@@ -198,9 +205,10 @@ impl SlotTask {
             }
             request = self.requests.recv() => {
                 let Some(request) = request else { return Ok(Err(RunnerGone)) };
-                let must_replace = connection.runs.is_empty() && self.needs_new_supervisor(connection, &request);
+                let must_replace = connection.executions.is_empty()
+                    && self.needs_new_supervisor(connection, &request);
                 if must_replace {
-                    connection.deferred_run = Some(request);
+                    connection.deferred_execution = Some(request);
                     return Ok(Ok(()));
                 }
                 connection.send(request, &self.store).await?;
@@ -225,7 +233,9 @@ impl SlotTask {
                     if std::mem::take(&mut connection.has_lost_outputs) {
                         finished.reason = ExitReason::DiskFull;
                     }
-                    let Some(assigned) = connection.remove_run(RunId(finished.run_id)) else {
+                    let Some(assigned) =
+                        connection.remove_execution(ExecutionId(finished.execution_id))
+                    else {
                         return Err(io::Error::other(
                             "the slot supervisor reported the end of an unknown run",
                         ));
@@ -233,7 +243,7 @@ impl SlotTask {
                     let (finished, condition) =
                         self.check_job(finished, &connection.shared).await?;
                     self.end_job_unless_usable(condition).await;
-                    let (mut end, missing_inputs) = run_end(*finished, &assigned.inputs);
+                    let (mut end, missing_inputs) = attempt_end(*finished, &assigned.inputs);
                     if condition == JobCondition::LostNode {
                         end = Some(AttemptEnd::Lost(Loss::Evicted));
                     }
@@ -243,7 +253,7 @@ impl SlotTask {
                     {
                         Arc::make_mut(run_result).failed_in_user_namespace = true;
                     }
-                    if self.report(assigned.run, end, missing_inputs).await.is_err() {
+                    if self.report(assigned.execution, end, missing_inputs).await.is_err() {
                         return Ok(Err(RunnerGone));
                     }
                 }
@@ -258,9 +268,9 @@ impl SlotTask {
     /// Returns `finished`, and the condition in which it has left the job that the worker owns.
     async fn check_job(
         &self,
-        finished: Box<FinishedRun>,
+        finished: Box<FinishedExecution>,
         shared: &Arc<SharedSpec>,
-    ) -> io::Result<(Box<FinishedRun>, JobCondition)> {
+    ) -> io::Result<(Box<FinishedExecution>, JobCondition)> {
         let Some(job) = self.owned_job.clone() else {
             return Ok((finished, JobCondition::Usable));
         };
@@ -272,7 +282,7 @@ impl SlotTask {
         Ok(self.threads.run(check).await?)
     }
 
-    /// Keeps further runs out of an unusable job. The worker exits after the last one.
+    /// Keeps further executions out of an unusable job. The worker exits after the last one.
     async fn end_job_unless_usable(&self, condition: JobCondition) {
         if condition != JobCondition::Usable {
             // Ignore the error, which means that the worker has stopped.
@@ -280,28 +290,28 @@ impl SlotTask {
         }
     }
 
-    /// Reports the runs of a dead supervisor as lost. Any of them may have started, or ended
+    /// Reports the executions of a dead supervisor as lost. Any of them may have started, or ended
     /// without a report.
     async fn report_lost(
         &mut self,
-        runs: VecDeque<AssignedRun>,
+        executions: VecDeque<AssignedExecution>,
         loss: Loss,
     ) -> Result<(), RunnerGone> {
-        for assigned in runs {
+        for assigned in executions {
             let lost = Some(AttemptEnd::Lost(loss));
-            self.report(assigned.run, lost, Vec::new()).await?;
+            self.report(assigned.execution, lost, Vec::new()).await?;
         }
         Ok(())
     }
 
     async fn report(
         &mut self,
-        run: RunId,
+        execution: ExecutionId,
         end: Option<AttemptEnd>,
         missing_inputs: Vec<Digest>,
     ) -> Result<(), RunnerGone> {
-        self.finished_runs.send(run).await.map_err(|_| RunnerGone)?;
-        let ended = RunnerEvent::Ended { run, end, missing_inputs };
+        self.finished_executions.send(execution).await.map_err(|_| RunnerGone)?;
+        let ended = RunnerEvent::Ended { execution, end, missing_inputs };
         self.event_sender.send(ended).await.map_err(|_| RunnerGone)
     }
 
@@ -322,10 +332,10 @@ impl SlotTask {
     }
 
     fn namespace_for(&self, request: &ToSupervisor) -> Option<UserNamespace> {
-        let ToSupervisor::Run(run) = request else {
+        let ToSupervisor::Execute(execution) = request else {
             return None;
         };
-        Some(self.overlay.namespace_for(run))
+        Some(self.overlay.namespace_for(execution))
     }
 
     /// Returns whether `request` needs a supervisor with a different user namespace setting.
@@ -358,30 +368,40 @@ fn is_no_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Returns all files that a run reads from the store.
-fn all_inputs(run: &RunSpec) -> Vec<InputFile> {
-    let packs = run.made_inputs.iter().filter_map(|input| input.pack.as_ref());
-    let checkpoint_files = run.checkpoint.iter().flat_map(|spec| spec.previous.all_files());
-    run.inputs.iter().chain(&run.software).chain(packs).chain(checkpoint_files).cloned().collect()
+/// Returns all files that an execution reads from the store.
+fn all_inputs(execution: &ExecutionSpec) -> Vec<InputFile> {
+    let packs = execution.made_inputs.iter().filter_map(|input| input.pack.as_ref());
+    let checkpoint_files = execution.checkpoint.iter().flat_map(|spec| spec.previous.all_files());
+    execution
+        .inputs
+        .iter()
+        .chain(&execution.software)
+        .chain(packs)
+        .chain(checkpoint_files)
+        .cloned()
+        .collect()
 }
 
 impl SupervisorConnection {
     async fn send(&mut self, mut request: ToSupervisor, store: &StoreHandle) -> io::Result<()> {
         self.frame.clear();
-        if let ToSupervisor::Run(run) = &request
-            && !Arc::ptr_eq(&run.shared, &self.shared)
+        if let ToSupervisor::Execute(execution) = &request
+            && !Arc::ptr_eq(&execution.shared, &self.shared)
         {
-            self.shared = Arc::clone(&run.shared);
-            encode(&ToSupervisor::Shared(Arc::clone(&run.shared)), &mut self.frame);
+            self.shared = Arc::clone(&execution.shared);
+            encode(&ToSupervisor::Shared(Arc::clone(&execution.shared)), &mut self.frame);
         }
-        if let ToSupervisor::Run(run) = &mut request {
-            let inputs = all_inputs(run);
+        if let ToSupervisor::Execute(execution) = &mut request {
+            let inputs = all_inputs(execution);
             let locate = |input: &InputFile| {
                 Some((input.file.digest, store.contents().locate(input.file.digest)?))
             };
-            run.small_inputs = inputs.iter().filter_map(locate).collect();
-            run.small_output_bytes_max = SMALL_OUTPUT_BYTES_MAX;
-            self.runs.push_back(AssignedRun { run: RunId(run.run_id), inputs });
+            execution.small_inputs = inputs.iter().filter_map(locate).collect();
+            execution.small_output_bytes_max = SMALL_OUTPUT_BYTES_MAX;
+            self.executions.push_back(AssignedExecution {
+                execution: ExecutionId(execution.execution_id),
+                inputs,
+            });
         }
         encode(&request, &mut self.frame);
         // Keep reading while writing. A supervisor does not read while it sends outputs, so the two
@@ -397,8 +417,8 @@ impl SupervisorConnection {
         }
     }
 
-    fn remove_run(&mut self, run: RunId) -> Option<AssignedRun> {
-        let index = self.runs.iter().position(|assigned| assigned.run == run)?;
-        self.runs.remove(index)
+    fn remove_execution(&mut self, execution: ExecutionId) -> Option<AssignedExecution> {
+        let index = self.executions.iter().position(|assigned| assigned.execution == execution)?;
+        self.executions.remove(index)
     }
 }

@@ -1,4 +1,4 @@
-//! Translates between the worker's state machine and the slot supervisors. Builds each run's
+//! Translates between the worker's state machine and the slot supervisors. Builds each execution's
 //! specification and environment, and classifies its result.
 //!
 //! A task's environment depends on two distinctions:
@@ -12,13 +12,13 @@ use std::ffi::OsString;
 use std::sync::Arc;
 
 use muster_executor::{
-    CheckpointSpec, ExitReason, FinishedRun, MissingOutput, MissingReason, RunInPlace, RunSpec,
-    SharedSpec,
+    CheckpointSpec, ExecutionSpec, ExitReason, FinishedExecution, InPlaceSpec, MissingOutput,
+    MissingReason, SharedSpec,
 };
 use muster_proto::outcome::{AttemptEnd, Failure, Loss, ResourceUsage, RunResult};
 use muster_proto::task::{Argv, InputFile};
 use muster_proto::{Digest, RelPath, Resources, TaskKey, os_text};
-use muster_worker::{StartRun, binding};
+use muster_worker::{StartExecution, binding};
 use rustix::io::Errno;
 
 use super::OwnedJob;
@@ -104,13 +104,14 @@ impl BaseEnv {
 /// Returns the settings shared by all attempts that have the same template as `start`. `gpus` holds
 /// the variables that select their GPUs.
 pub(super) fn shared_spec(
-    start: &StartRun,
+    start: &StartExecution,
     base_env: &BaseEnv,
     gpus: Vec<(&'static str, String)>,
 ) -> SharedSpec {
     let mut shared = SharedSpec {
         // Function calls run in a long-lived server process. The server's command line usually
-        // contains its whole source code, so send the command line once instead of with each run.
+        // contains its whole source code, so send the command line once instead of with each
+        // execution.
         argv: match start.call {
             Some(_) => start.argv.clone(),
             None => Argv::default(),
@@ -153,7 +154,7 @@ pub(super) fn shared_spec(
 }
 
 /// Lets the launchers of a task that spans nodes work as they do in a job script.
-fn prepare_for_job(shared: &mut SharedSpec, start: &StartRun, job: &OwnedJob) {
+fn prepare_for_job(shared: &mut SharedSpec, start: &StartExecution, job: &OwnedJob) {
     let user_environment = &mut shared.user_environment;
     if start.in_place.is_some() {
         // The user's shell may list all GPUs, and may itself run in another job.
@@ -175,40 +176,44 @@ fn prepare_for_job(shared: &mut SharedSpec, start: &StartRun, job: &OwnedJob) {
 }
 
 /// Returns the resources that an attempt has on the worker's node.
-fn own_node(start: &StartRun) -> Resources {
+fn own_node(start: &StartExecution) -> Resources {
     start.template.layout().map_or(start.resources, |layout| layout.each_node(&start.resources))
 }
 
 /// Builds the request that makes a slot supervisor execute `start`.
-pub(super) fn run_spec(start: &StartRun, base_env: &BaseEnv, shared: Arc<SharedSpec>) -> RunSpec {
+pub(super) fn execution_spec(
+    start: &StartExecution,
+    base_env: &BaseEnv,
+    shared: Arc<SharedSpec>,
+) -> ExecutionSpec {
     let argv = match start.call {
         Some(_) => Argv::default(),
         None => start.argv.clone(),
     };
-    let mut run = RunSpec::new(start.run.0, argv);
-    run.shared = shared;
-    run.call.clone_from(&start.call);
-    run.environment = attempt_variables(start);
-    run.grace = start.grace;
-    run.excluded_paths.clone_from(&start.excluded_paths);
-    run.streams.clone_from(&start.streams);
-    run.in_place = start.in_place.clone().map(|place| {
+    let mut execution = ExecutionSpec::new(start.execution.0, argv);
+    execution.shared = shared;
+    execution.call.clone_from(&start.call);
+    execution.environment = attempt_variables(start);
+    execution.grace = start.grace;
+    execution.excluded_paths.clone_from(&start.excluded_paths);
+    execution.streams.clone_from(&start.streams);
+    execution.in_place = start.in_place.clone().map(|place| {
         let TaskKey { master, task } = start.attempt.key;
         let task = format!("{:016x}-{}", master.0, task.0);
-        RunInPlace { attempt_no: start.attempt.attempt_no, place, task }
+        InPlaceSpec { attempt_no: start.attempt.attempt_no, place, task }
     });
-    run.inputs.clone_from(&start.inputs);
-    run.direct_inputs.clone_from(&start.direct_inputs);
-    run.made_inputs.clone_from(&start.made_inputs);
-    run.checkpoint = start.checkpoint.as_ref().map(|checkpoint| {
+    execution.inputs.clone_from(&start.inputs);
+    execution.direct_inputs.clone_from(&start.direct_inputs);
+    execution.made_inputs.clone_from(&start.made_inputs);
+    execution.checkpoint = start.checkpoint.as_ref().map(|checkpoint| {
         Box::new(CheckpointSpec {
             previous: checkpoint.previous.clone(),
             stop_after: checkpoint.stop_after,
         })
     });
-    run.software.clone_from(&start.software);
-    run.outputs.clone_from(&start.outputs);
-    run.wall_max = start.wall_max;
+    execution.software.clone_from(&start.software);
+    execution.outputs.clone_from(&start.outputs);
+    execution.wall_max = start.wall_max;
     let own = own_node(start);
     let limit = |amount: fn(&Resources) -> u64| {
         let share = base_env.hard_limits.map(|total| {
@@ -217,17 +222,17 @@ pub(super) fn run_spec(start: &StartRun, base_env: &BaseEnv, shared: Arc<SharedS
         });
         Some(amount(&own)).filter(|bytes| *bytes > 0).or(share)
     };
-    run.disk_bytes_max = Some(start.resources.disk_bytes)
+    execution.disk_bytes_max = Some(start.resources.disk_bytes)
         .filter(|bytes| *bytes > 0)
         .or_else(|| limit(|resources| resources.disk_bytes));
-    run.memory_bytes_max = limit(|resources| resources.memory_bytes);
-    run
+    execution.memory_bytes_max = limit(|resources| resources.memory_bytes);
+    execution
 }
 
 /// Merges the worker's variables with the variables that describe the attempt's resources. The
 /// resource variables take precedence, except that an in-place task keeps the values that the user
 /// has set.
-fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
+fn environment(start: &StartExecution, base_env: &BaseEnv) -> Vec<(String, String)> {
     let Resources { cores_milli, gpus, memory_bytes, disk_bytes } = own_node(start);
     let spans_nodes = base_env.owned_job.is_some();
     let cores = cores_milli.div_ceil(1_000).max(1).to_string();
@@ -284,7 +289,7 @@ fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
 
 /// Returns the variables that describe the attempt. A function call gets none, because it runs in a
 /// server process that outlives the attempt.
-fn attempt_variables(start: &StartRun) -> Vec<(String, String)> {
+fn attempt_variables(start: &StartExecution) -> Vec<(String, String)> {
     if start.call.is_some() {
         return Vec::new();
     }
@@ -302,11 +307,11 @@ fn set_variable(environment: &mut Vec<(String, String)>, name: &str, value: Stri
     }
 }
 
-/// Converts a finished run to an `AttemptEnd` for the state machine. Also returns the digests of
-/// the inputs that were damaged or could not be staged. The `AttemptEnd` is `None` if the run was
-/// recalled before it started.
-pub(super) fn run_end(
-    mut finished: FinishedRun,
+/// Converts a finished execution to an `AttemptEnd` for the state machine. Also returns the digests
+/// of the inputs that were damaged or could not be staged. The `AttemptEnd` is `None` if the
+/// execution was recalled before it started.
+pub(super) fn attempt_end(
+    mut finished: FinishedExecution,
     inputs: &[InputFile],
 ) -> (Option<AttemptEnd>, Vec<Digest>) {
     let mut bad_inputs = std::mem::take(&mut finished.corrupted_inputs);
@@ -317,8 +322,8 @@ pub(super) fn run_end(
     (classify(finished), bad_inputs)
 }
 
-/// Returns a finished run's result, or `None` if the attempt produced no result.
-pub(super) fn ended_result(finished: FinishedRun) -> Option<Arc<RunResult>> {
+/// Returns a finished execution's result, or `None` if the attempt produced no result.
+pub(super) fn ended_result(finished: FinishedExecution) -> Option<Arc<RunResult>> {
     match classify(finished)? {
         // A provisional snapshot shows that the task may have been interrupted.
         AttemptEnd::Ran(result) if result.result.is_ok() && result.interruption.is_some() => None,
@@ -327,7 +332,7 @@ pub(super) fn ended_result(finished: FinishedRun) -> Option<Arc<RunResult>> {
     }
 }
 
-fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
+fn classify(finished: FinishedExecution) -> Option<AttemptEnd> {
     let measured = resource_usage(&finished);
     let result = match finished.reason {
         ExitReason::Exited(0) => match finished.missing.first() {
@@ -387,7 +392,7 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
     })))
 }
 
-fn resource_usage(finished: &FinishedRun) -> ResourceUsage {
+fn resource_usage(finished: &FinishedExecution) -> ResourceUsage {
     ResourceUsage {
         wall: finished.wall,
         cpu: finished.user + finished.system,

@@ -127,7 +127,7 @@ impl RunResult {
 impl AttemptReport {
     pub(super) fn result_mut(&mut self) -> Option<&mut RunResult> {
         match &mut self.end {
-            AttemptEnd::Ran(run) => Some(run),
+            AttemptEnd::Ran(run_result) => Some(run_result),
             AttemptEnd::Lost(_) => None,
         }
     }
@@ -135,7 +135,7 @@ impl AttemptReport {
     /// Replaces values that wire version 1 cannot read with their closest equivalents.
     pub(super) fn downgrade_to_v1(&mut self) {
         match &mut self.end {
-            AttemptEnd::Ran(run) => run.downgrade_to_v1(),
+            AttemptEnd::Ran(run_result) => run_result.downgrade_to_v1(),
             AttemptEnd::Lost(loss) => {
                 *loss = match *loss {
                     Loss::NotServed => Loss::NotStaged,
@@ -158,7 +158,7 @@ impl AttemptReport {
 impl Outcome {
     pub fn result_mut(&mut self) -> Option<&mut RunResult> {
         match &mut self.kind {
-            OutcomeKind::Ran(_, run) => Some(run),
+            OutcomeKind::Ran(_, run_result) => Some(run_result),
             OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => None,
         }
     }
@@ -166,10 +166,10 @@ impl Outcome {
     /// Replaces values that wire version 1 cannot read with their closest equivalents.
     pub(super) fn downgrade_to_v1(&mut self) {
         match &mut self.kind {
-            OutcomeKind::Ran(_, run) if run.result == Err(Failure::Cancelled) => {
+            OutcomeKind::Ran(_, run_result) if run_result.result == Err(Failure::Cancelled) => {
                 self.kind = OutcomeKind::Cancelled;
             }
-            OutcomeKind::Ran(_, run) => run.downgrade_to_v1(),
+            OutcomeKind::Ran(_, run_result) => run_result.downgrade_to_v1(),
             OutcomeKind::GivenUp(failure) => downgrade_failure_to_v1(failure),
             OutcomeKind::Cancelled => {}
         }
@@ -222,19 +222,23 @@ fn downgrade_failure_to_v1(failure: &mut Failure) {
 }
 
 impl From<&model::RunResult> for Box<RunResult> {
-    fn from(run: &model::RunResult) -> Box<RunResult> {
-        let usage = run.measured;
+    fn from(run_result: &model::RunResult) -> Box<RunResult> {
+        let usage = run_result.measured;
         // The legacy format keeps these fields in one list, together with the outputs.
-        let list =
-            outputs::join(&run.outputs, &run.dropped_files, &run.lower_limits, &run.list_layout);
+        let list = outputs::join(
+            &run_result.outputs,
+            &run_result.dropped_files,
+            &run_result.lower_limits,
+            &run_result.list_layout,
+        );
         Box::new(RunResult {
-            result: run.result.as_ref().copied().map_err(to_v8_failure),
-            worker: run.worker.clone(),
+            result: run_result.result.as_ref().copied().map_err(to_v8_failure),
+            worker: run_result.worker.clone(),
             wall: usage.wall,
             cpu: usage.cpu,
             rss_bytes_max: usage.rss_bytes_max,
-            stdout: run.stdout.clone(),
-            stderr: run.stderr.clone(),
+            stdout: run_result.stdout.clone(),
+            stderr: run_result.stderr.clone(),
             outputs: list.to_v8(),
             more: ExtraMeasurements {
                 read_bytes: usage.read_bytes,
@@ -290,7 +294,7 @@ impl From<&model::AttemptReport> for AttemptReport {
             task: report.task,
             attempt_no: report.attempt_no,
             end: match &report.end {
-                model::AttemptEnd::Ran(run) => AttemptEnd::Ran((&**run).into()),
+                model::AttemptEnd::Ran(run_result) => AttemptEnd::Ran((&**run_result).into()),
                 model::AttemptEnd::Lost(loss) => AttemptEnd::Lost(*loss),
                 model::AttemptEnd::TooLarge(_) => AttemptEnd::Lost(Loss::NoSpace),
             },
@@ -304,7 +308,7 @@ impl From<AttemptReport> for model::AttemptReport {
             task: old.task,
             attempt_no: old.attempt_no,
             end: match old.end {
-                AttemptEnd::Ran(run) => model::AttemptEnd::Ran((*run).into()),
+                AttemptEnd::Ran(run_result) => model::AttemptEnd::Ran((*run_result).into()),
                 AttemptEnd::Lost(loss) => model::AttemptEnd::Lost(loss),
             },
         }
@@ -316,8 +320,8 @@ impl From<&model::Outcome> for Outcome {
         Outcome {
             task: outcome.task,
             kind: match &outcome.kind {
-                model::OutcomeKind::Ran { attempt_no, ran: run } => {
-                    OutcomeKind::Ran(*attempt_no, (&**run).into())
+                model::OutcomeKind::Ran { attempt_no, ran: run_result } => {
+                    OutcomeKind::Ran(*attempt_no, (&**run_result).into())
                 }
                 model::OutcomeKind::GivenUp(failure) => {
                     OutcomeKind::GivenUp(to_v8_failure(failure))
@@ -335,8 +339,8 @@ impl From<Outcome> for model::Outcome {
         model::Outcome {
             task: old.task,
             kind: match old.kind {
-                OutcomeKind::Ran(attempt_no, run) => {
-                    model::OutcomeKind::Ran { attempt_no, ran: (*run).into() }
+                OutcomeKind::Ran(attempt_no, run_result) => {
+                    model::OutcomeKind::Ran { attempt_no, ran: (*run_result).into() }
                 }
                 OutcomeKind::GivenUp(failure) => model::OutcomeKind::GivenUp(failure),
                 OutcomeKind::Cancelled => model::OutcomeKind::Cancelled,

@@ -16,7 +16,7 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
         let mut frame = frame.clone();
         for report in &mut frame.reports {
             match &mut report.end {
-                AttemptEnd::Ran(run) => downgrade_result(run),
+                AttemptEnd::Ran(run_result) => downgrade_result(run_result),
                 AttemptEnd::TooLarge(_) => report.end = AttemptEnd::Lost(Loss::NoSpace),
                 AttemptEnd::Lost(_) => {}
             }
@@ -26,7 +26,7 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
         let mut frame = frame.clone();
         for outcome in &mut frame.outcomes {
             match &mut outcome.kind {
-                OutcomeKind::Ran { ran: run, .. } => downgrade_result(run),
+                OutcomeKind::Ran { ran: run_result, .. } => downgrade_result(run_result),
                 OutcomeKind::GivenUp(failure) => {
                     if let Some(earlier) = downgrade_failure(failure) {
                         *failure = earlier;
@@ -111,9 +111,9 @@ pub(super) fn downgrade_failure(failure: &Failure) -> Option<Failure> {
         .then_some(Failure::CannotStart(ENOSPC))
 }
 
-fn downgrade_result(run: &mut Arc<RunResult>) {
-    if let Some(earlier) = run.result.as_ref().err().and_then(downgrade_failure) {
-        Arc::make_mut(run).result = Err(earlier);
+fn downgrade_result(run_result: &mut Arc<RunResult>) {
+    if let Some(earlier) = run_result.result.as_ref().err().and_then(downgrade_failure) {
+        Arc::make_mut(run_result).result = Err(earlier);
     }
 }
 

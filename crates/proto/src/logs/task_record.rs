@@ -30,7 +30,8 @@ pub struct TaskRecord {
     /// When the master recorded the outcome, in milliseconds since 1970, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_ms: Option<u64>,
-    /// When the run ended by the worker's clock. Set only if the result reached the master late.
+    /// When the execution ended by the worker's clock. Set only if the result reached the master
+    /// late.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_ended_ms: Option<u64>,
     /// The wall-clock run time.
@@ -278,7 +279,7 @@ impl TaskRecord {
     }
 
     /// Returns the best known time at which the task's attempt finished.
-    pub fn end_of_run_ms(&self) -> Option<u64> {
+    pub fn attempt_end_ms(&self) -> Option<u64> {
         self.run_ended_ms.or(self.ended_ms)
     }
 
@@ -359,8 +360,8 @@ pub fn without_numbers(line: &str) -> String {
     text
 }
 
-/// A result counts as late if it is recorded at least this long after the run ended. Larger than
-/// the skew between synchronised clocks.
+/// A result counts as late if it is recorded at least this long after the execution ended. Larger
+/// than the skew between synchronised clocks.
 const LATE_MS: u64 = 250;
 
 fn is_zero(bytes: &u64) -> bool {

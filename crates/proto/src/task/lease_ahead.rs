@@ -36,13 +36,14 @@ impl LeaseAhead {
     /// An upper bound on the encoded size in bytes.
     pub const WEIGHT: usize = 5 * PREDECESSORS_AHEAD_MAX + 48;
 
-    /// Stops waiting for a predecessor, and adds its result to the checksum. `run` is `None` if the
-    /// predecessor ended without running.
-    pub fn follow(&mut self, task: TaskId, run: Option<(AttemptNo, &RunResult)>) {
+    /// Stops waiting for a predecessor, and adds its result to the checksum. `run_result` is `None`
+    /// if the predecessor ended without running.
+    pub fn follow(&mut self, task: TaskId, run_result: Option<(AttemptNo, &RunResult)>) {
         self.awaited.retain(|awaited| *awaited != task);
-        let run = run.map_or(0, |(attempt_no, result)| checksum(attempt_no, result));
+        let result_checksum =
+            run_result.map_or(0, |(attempt_no, result)| checksum(attempt_no, result));
         // Addition makes the checksum independent of the order in which predecessors finish.
-        self.basis.0 = self.basis.0.wrapping_add(mix(mix(task.0) ^ run));
+        self.basis.0 = self.basis.0.wrapping_add(mix(mix(task.0) ^ result_checksum));
     }
 }
 

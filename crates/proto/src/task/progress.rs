@@ -236,20 +236,21 @@ impl Checkpoint {
 
     /// Returns whether an attempt that started from this checkpoint was stopped because `interval`
     /// had elapsed.
-    pub fn is_periodic_stop(&self, interval: Option<Span>, run: &RunResult) -> bool {
-        run.result == Err(Failure::Cancelled)
-            && interval.is_some_and(|interval| run.measured.wall >= self.next_interval(interval))
+    pub fn is_periodic_stop(&self, interval: Option<Span>, run_result: &RunResult) -> bool {
+        run_result.result == Err(Failure::Cancelled)
+            && interval
+                .is_some_and(|interval| run_result.measured.wall >= self.next_interval(interval))
     }
 
-    /// Returns the checkpoint for the next attempt. `run` is the result of an interrupted attempt
-    /// that started from this checkpoint.
+    /// Returns the checkpoint for the next attempt. `run_result` is the result of an interrupted
+    /// attempt that started from this checkpoint.
     #[must_use]
-    pub fn after_interruption(self, interval: Option<Span>, run: &RunResult) -> Checkpoint {
-        let is_periodic = self.is_periodic_stop(interval, run);
-        match run.checkpoint().filter(|new| new.run_time > self.run_time) {
+    pub fn after_interruption(self, interval: Option<Span>, run_result: &RunResult) -> Checkpoint {
+        let is_periodic = self.is_periodic_stop(interval, run_result);
+        match run_result.checkpoint().filter(|new| new.run_time > self.run_time) {
             Some(new) => Checkpoint {
                 charged_time: self.charged_time
-                    + if is_periodic { run.measured.wall } else { Span::ZERO },
+                    + if is_periodic { run_result.measured.wall } else { Span::ZERO },
                 empty_stops: 0,
                 ..new.clone()
             },

@@ -21,7 +21,7 @@ pub fn describe_outcome(outcome: &Outcome) -> String {
         OutcomeKind::Ran { ran, .. } => match &ran.result {
             Ok(()) => "succeeded".to_owned(),
             Err(failure @ Failure::Cancelled) => describe_failure(failure),
-            Err(failure) => describe_failed_run(failure, ran),
+            Err(failure) => describe_failed_attempt(failure, ran),
         },
         OutcomeKind::GivenUp(failure) => describe_failure(failure),
         OutcomeKind::Cancelled => "was cancelled".to_owned(),
@@ -34,7 +34,7 @@ pub fn describe_failure(failure: &Failure) -> String {
 }
 
 /// Like [`describe_failure`], with details from the attempt's result, such as the worker.
-pub fn describe_failed_run(failure: &Failure, ran: &RunResult) -> String {
+pub fn describe_failed_attempt(failure: &Failure, ran: &RunResult) -> String {
     let streams = [("output", &ran.stdout), ("error", &ran.stderr)];
     let oversized_stream = (streams.iter())
         .find(|(_, stream)| stream.bytes > STREAM_BYTES_MAX && stream.file.is_none());

@@ -227,8 +227,8 @@ impl Bounded for Assign {
 
 impl Bounded for Submit {
     fn within(&self) -> bool {
-        let rows: u64 = self.rows.iter().map(|run| u64::from(run.count)).sum();
-        let is_valid_row_range = |run: &Rows| run.count > 0 && run.row < u64::MAX / 2;
+        let rows: u64 = self.rows.iter().map(|range| u64::from(range.count)).sum();
+        let is_valid_row_range = |range: &Rows| range.count > 0 && range.row < u64::MAX / 2;
         let has_keys = self.has_keys();
         let is_valid_group = |group: &TaskGroup| {
             !group.tasks.is_empty()
@@ -404,12 +404,13 @@ impl Bounded for CapturedStream {
 
 impl Bounded for Outcome {
     fn within(&self) -> bool {
-        let run = match &self.kind {
+        let is_kind_valid = match &self.kind {
             OutcomeKind::Ran { ran, .. } => ran.within(),
             OutcomeKind::GivenUp(failure) => failure.within(),
             OutcomeKind::Cancelled => true,
         };
-        run && self.output_dir.as_deref().is_none_or(Bounded::within)
+        is_kind_valid
+            && self.output_dir.as_deref().is_none_or(Bounded::within)
             && (self.site.is_empty() || is_name(&self.site))
     }
 }

@@ -41,7 +41,7 @@ pub struct OptionChanges {
     pub retries: Option<u16>,
     /// The new priority; greater numbers run first.
     pub priority: Option<i32>,
-    /// Whether a task starts from the last checkpoint of its failed or cancelled run.
+    /// Whether a task starts from the last checkpoint of its failed or cancelled attempt.
     pub continues: bool,
 }
 

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::submit::{RowRun, SubmitKey};
+use crate::submit::{RowRange, SubmitKey};
 use crate::tagged_fields;
 use crate::task_set::TaskRange;
 
@@ -32,9 +32,9 @@ pub struct SubmitRecord {
     pub at_ms: u64,
     /// The opaque bytes that the client stored with the submit.
     pub note: Vec<u8>,
-    /// The submit's tasks, as runs of consecutive ids. Only runs that overlap the query are
+    /// The submit's tasks, as ranges of consecutive ids. Only ranges that overlap the query are
     /// listed, up to `limits::BATCH_MAX`.
-    pub runs: Vec<RowRun>,
+    pub runs: Vec<RowRange>,
 }
 
 tagged_fields!(SubmitRecord { fixed: [key, at_ms, note, runs], required: [], ignorable: [] });

@@ -8,7 +8,7 @@ use muster_proto::outcome::{
     AttemptEnd, AttemptReport, Outcome, OutcomeKind, Resource, ResourceUsage,
 };
 use muster_proto::protection::Protection;
-use muster_proto::submit::{OutputDir, RowRun, Rows, Signature, SubmitKey};
+use muster_proto::submit::{OutputDir, RowRange, Rows, Signature, SubmitKey};
 use muster_proto::task::{Dependency, DependencyKind, TaskBody, Template};
 use muster_proto::wire::{
     CopyStarted, DescribeQueue, Follow, Frame, FrameKind, KnownState, Offer, Outcomes, PoolSize,
@@ -206,7 +206,7 @@ pub fn master_state_samples(kind: FrameKind) -> Vec<Frame> {
         is_own: true,
     };
     let ranges = states.map(with_state).into();
-    let runs = vec![RowRun { first: TaskId(2), row: 0, count: 299, digest: 7 }];
+    let runs = vec![RowRange { first: TaskId(2), row: 0, count: 299, digest: 7 }];
     let mut frames: Vec<Frame> = vec![
         CopyStarted { master, epoch, take_over_age: Some(Span::secs(2)) }.into(),
         RaiseEpoch { epoch }.into(),

@@ -21,9 +21,9 @@ fn host_and_job_frames_match_golden_files() {
         ..Pools::default()
     });
     let mut moved_result = run_result(Err(Failure::Exit(127)));
-    let run = Arc::make_mut(&mut moved_result);
+    let moved = Arc::make_mut(&mut moved_result);
     // The task was moved to another host twice, and similar tasks succeed on this host.
-    (run.moves, run.kind_works_here) = (2, true);
+    (moved.moves, moved.kind_works_here) = (2, true);
     let outcomes = outcomes([
         OutcomeKind::GivenUp(Failure::OutlastsJobs(job_end(JobEndCause::TimeLimit))),
         OutcomeKind::Ran { attempt_no: attempt_no(1), ran: moved_result },

@@ -10,7 +10,7 @@ use muster_foreman::{ForemanInput, LocalRequest};
 use muster_master::{LogEntry, LogEvent, LogRequest};
 use muster_proto::Time;
 use muster_proto::outcome::{AttemptEnd, Loss};
-use muster_worker::{RunId, RunnerCommand, RunnerEvent};
+use muster_worker::{ExecutionId, RunnerCommand, RunnerEvent};
 
 use crate::actor::{LocalEffect, LocalInput, SimulatedRun};
 
@@ -24,14 +24,14 @@ pub(super) fn master_effect(request: LogRequest) -> Option<LocalEffect> {
 
 pub(super) fn worker_effect(command: RunnerCommand, processor_level: u8) -> LocalEffect {
     match command {
-        RunnerCommand::Kill(RunId(run), _) => LocalEffect::KillRun(run),
-        RunnerCommand::Stop(RunId(run)) => LocalEffect::StopRun(run),
-        RunnerCommand::Recall(RunId(run)) => LocalEffect::RecallRun(run),
-        RunnerCommand::Extend(RunId(run), limit) => LocalEffect::ExtendRun(run, limit),
+        RunnerCommand::Kill(ExecutionId(run), _) => LocalEffect::KillRun(run),
+        RunnerCommand::Stop(ExecutionId(run)) => LocalEffect::StopRun(run),
+        RunnerCommand::Recall(ExecutionId(run)) => LocalEffect::RecallRun(run),
+        RunnerCommand::Extend(ExecutionId(run), limit) => LocalEffect::ExtendRun(run, limit),
         RunnerCommand::FreeSpace => LocalEffect::FreeCaches,
         RunnerCommand::ReadOutput(read_request) => LocalEffect::ReadOutput(read_request),
         RunnerCommand::Start(start) => LocalEffect::StartRun(Box::new(SimulatedRun {
-            run: start.run.0,
+            run: start.execution.0,
             after_run: start.after.map(|previous_run| previous_run.0),
             attempt: start.attempt,
             argv: start.call.unwrap_or(start.argv),
@@ -69,7 +69,7 @@ pub(super) fn worker_input(input: LocalInput) -> Option<RunnerEvent> {
             return None;
         }
     };
-    Some(RunnerEvent::Ended { run: RunId(run), end, missing_inputs: Vec::new() })
+    Some(RunnerEvent::Ended { execution: ExecutionId(run), end, missing_inputs: Vec::new() })
 }
 
 /// Converts a foreman's local request. Ignores task log requests, because simulated foremen have no

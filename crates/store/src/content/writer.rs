@@ -37,7 +37,7 @@ pub struct Writer<S> {
     precomputed_hash: Option<TreeHash>,
     bytes: u64,
     bytes_max: u64,
-    /// Whether runs of zeros were skipped, so that the file's length must be set at the end.
+    /// Whether ranges of zeros were skipped, so that the file's length must be set at the end.
     has_holes: bool,
 }
 

@@ -232,7 +232,7 @@ impl SegmentReader {
             let mut sector = [1; SECTOR_BYTES as usize];
             let piece = &mut sector[..(sector_end - offset) as usize];
             self.input.get_ref().read_exact_at(piece, offset)?;
-            if piece.len() >= ZERO_RUN_BYTES_MIN && piece.iter().all(|byte| *byte == 0) {
+            if piece.len() >= ZERO_RANGE_BYTES_MIN && piece.iter().all(|byte| *byte == 0) {
                 return Ok(true);
             }
             offset = sector_end;
@@ -272,6 +272,6 @@ pub(super) fn open_file(path: &Path) -> Result<File, JournalError> {
 const READ_BYTES: usize = 256 << 10;
 /// The unit that a disk writes completely or not at all.
 const SECTOR_BYTES: u64 = 512;
-/// The shortest run of zeros that counts as unwritten. A valid frame can start with fewer zeros,
+/// The shortest range of zeros that counts as unwritten. A valid frame can start with fewer zeros,
 /// but its length and checksum (8 bytes) are never both zero.
-const ZERO_RUN_BYTES_MIN: usize = 8;
+const ZERO_RANGE_BYTES_MIN: usize = 8;

@@ -13,7 +13,7 @@ use muster_proto::space::DiskStalls;
 use muster_proto::task::{Command, FileRef, OutputLocation, TaskBody};
 use muster_proto::wire::{Assign, Assigned, Frame, Stop};
 use muster_proto::{Digest, Epoch, RelPath, Resources, TaskId, TemplateId};
-use muster_worker::{RunId, RunnerEvent};
+use muster_worker::{ExecutionId, RunnerEvent};
 
 use crate::harness::{
     Harness, KILLED, MASTER, TaskAttempt, attempt_no, digest, first, success, summarize_reports,
@@ -21,14 +21,14 @@ use crate::harness::{
 };
 
 #[test]
-fn inputs_are_staged_once_and_before_a_run_starts() {
+fn inputs_are_staged_once_and_before_an_execution_starts() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(1, &[1, 2]), &[first(1), first(2)]);
     assert_eq!(harness.fetches, [(link, digest(1)), (link, digest(2))]);
     harness.finish_fetch(link, 1, FetchResult::Stored);
     assert_eq!(harness.take_started(), []);
     harness.finish_fetch(link, 2, FetchResult::Stored);
-    assert_eq!(harness.take_started(), [(RunId(1), first(1)), (RunId(2), first(2))]);
+    assert_eq!(harness.take_started(), [(ExecutionId(1), first(1)), (ExecutionId(2), first(2))]);
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn as_many_run_as_fit_and_the_rest_wait_in_order() {
     let started = harness.take_started();
     assert_eq!(started.iter().map(|(_, attempt)| *attempt).collect::<Vec<_>>(), tasks[..4]);
     harness.succeed(started[2].0);
-    assert_eq!(harness.take_started(), [(RunId(5), tasks[4])]);
+    assert_eq!(harness.take_started(), [(ExecutionId(5), tasks[4])]);
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn an_attempt_that_does_not_fit_lets_smaller_ones_pass() {
             }],
         },
     );
-    assert_eq!(harness.take_started(), [(RunId(1), first(1)), (RunId(2), first(3))]);
+    assert_eq!(harness.take_started(), [(ExecutionId(1), first(1)), (ExecutionId(2), first(3))]);
 }
 
 #[test]
@@ -73,9 +73,9 @@ fn a_task_that_asks_for_nothing_takes_the_whole_worker() {
     let mut whole = template(0, &[]);
     whole.resources = Resources::default();
     harness.assign(link, &whole, &[first(1), first(2)]);
-    assert_eq!(harness.take_started(), [(RunId(1), first(1))]);
-    harness.succeed(RunId(1));
-    assert_eq!(harness.take_started(), [(RunId(2), first(2))]);
+    assert_eq!(harness.take_started(), [(ExecutionId(1), first(1))]);
+    harness.succeed(ExecutionId(1));
+    assert_eq!(harness.take_started(), [(ExecutionId(2), first(2))]);
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn greater_priority_starts_first() {
     );
     // Both tasks wait for input 9, and so become ready together.
     harness.finish_fetch(link, 9, FetchResult::Stored);
-    assert_eq!(harness.take_started(), [(RunId(1), first(2))]);
+    assert_eq!(harness.take_started(), [(ExecutionId(1), first(2))]);
 }
 
 #[test]
@@ -119,15 +119,15 @@ fn a_noop_is_done_when_it_starts_and_runs_nothing() {
 }
 
 #[test]
-fn a_cancelled_run_is_killed_and_frees_its_resources_when_it_has_ended() {
+fn a_cancelled_execution_is_killed_and_frees_its_resources_when_it_has_ended() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(4, &[]), &[first(1), first(2), first(3)]);
-    assert_eq!(harness.take_started(), [(RunId(1), first(1))]);
+    assert_eq!(harness.take_started(), [(ExecutionId(1), first(1))]);
     harness.cancel(link, &[first(1), first(2)]);
-    assert_eq!(harness.killed, [RunId(1)]);
+    assert_eq!(harness.killed, [ExecutionId(1)]);
     assert_eq!(harness.take_started(), [], "a killed run holds its cores until it has exited");
-    harness.end_run(RunId(1), KILLED);
-    assert_eq!(harness.take_started(), [(RunId(2), first(3))]);
+    harness.end_execution(ExecutionId(1), KILLED);
+    assert_eq!(harness.take_started(), [(ExecutionId(2), first(3))]);
     assert_eq!(
         summarize_reports(&harness.take_frames(link)),
         (Vec::new(), Vec::new()),
@@ -144,10 +144,10 @@ fn stop_reports_a_running_attempts_result_and_evicts_a_waiting_attempt() {
     let attempts = vec![first(1), first(2), first(9)];
     harness.receive(link, Stop { master, attempts });
     harness.tick();
-    assert_eq!((&*harness.stopped, &*harness.killed), (&[RunId(1)][..], &[][..]));
+    assert_eq!((&*harness.stopped, &*harness.killed), (&[ExecutionId(1)][..], &[][..]));
     let (ran_before, lost) = summarize_reports(&harness.take_frames(link));
     assert_eq!((ran_before.len(), lost), (0, vec![(first(2), Loss::Evicted)]));
-    harness.end_run(RunId(1), success(Vec::new()));
+    harness.end_execution(ExecutionId(1), success(Vec::new()));
     harness.tick();
     let (reported, _) = summarize_reports(&harness.take_frames(link));
     assert_eq!(reported, [(first(1), Ok(()))]);
@@ -167,8 +167,8 @@ fn a_newer_attempt_replaces_the_one_that_runs_and_an_older_one_is_ignored() {
     harness.assign(link, &template(1, &[]), &[first(1)]);
     let newer = (TaskId(1), attempt_no(1, 2));
     harness.assign(link, &template(1, &[]), &[newer]);
-    assert_eq!(harness.killed, [RunId(1)]);
-    assert_eq!(harness.take_started(), [(RunId(1), first(1)), (RunId(2), newer)]);
+    assert_eq!(harness.killed, [ExecutionId(1)]);
+    assert_eq!(harness.take_started(), [(ExecutionId(1), first(1)), (ExecutionId(2), newer)]);
     harness.assign(link, &template(1, &[]), &[first(1)]);
     assert_eq!(harness.take_started(), []);
 }
@@ -198,8 +198,8 @@ fn an_input_is_fetched_three_times_before_the_attempt_is_lost() {
 fn worker_fault_is_reported_as_a_lost_attempt() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(1, &[]), &[first(1)]);
-    // The run is killed although the worker did not ask for that.
-    harness.end_run(RunId(1), KILLED);
+    // The execution is killed although the worker did not ask for that.
+    harness.end_execution(ExecutionId(1), KILLED);
     let lost = [(first(1), Loss::WorkerFault)];
     assert_eq!(summarize_reports(&harness.take_frames(link)), (Vec::new(), lost.to_vec()));
 }
@@ -209,18 +209,18 @@ fn full_disk_loses_an_attempt_only_after_retries_alone() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(1, &[]), &[first(1), first(2)]);
     harness.take_started();
-    harness.end_run(RunId(1), AttemptEnd::Lost(Loss::NoSpace));
+    harness.end_execution(ExecutionId(1), AttemptEnd::Lost(Loss::NoSpace));
     assert_eq!(harness.take_started(), [], "only one task may run after the disk was full");
-    harness.succeed(RunId(2));
-    assert_eq!(harness.take_started(), [(RunId(3), first(1))]);
+    harness.succeed(ExecutionId(2));
+    assert_eq!(harness.take_started(), [(ExecutionId(3), first(1))]);
     harness.take_frames(link);
     // The task is tried several times alone, because evicted files are not deleted immediately.
-    for run in 3..5 {
-        harness.end_run(RunId(run), AttemptEnd::Lost(Loss::NoSpace));
-        assert_eq!(harness.take_started(), [(RunId(run + 1), first(1))]);
+    for execution in 3..5 {
+        harness.end_execution(ExecutionId(execution), AttemptEnd::Lost(Loss::NoSpace));
+        assert_eq!(harness.take_started(), [(ExecutionId(execution + 1), first(1))]);
     }
     assert_eq!(summarize_reports(&harness.take_frames(link)), (Vec::new(), Vec::new()));
-    harness.end_run(RunId(5), AttemptEnd::Lost(Loss::NoSpace));
+    harness.end_execution(ExecutionId(5), AttemptEnd::Lost(Loss::NoSpace));
     let lost = [(first(1), Loss::NoSpace)];
     assert_eq!(summarize_reports(&harness.take_frames(link)), (Vec::new(), lost.to_vec()));
 }
@@ -231,17 +231,17 @@ fn concurrency_recovers_gradually_after_a_full_disk() {
     let tasks: Vec<TaskAttempt> = (1..=40).map(first).collect();
     harness.assign(link, &template(1, &[]), &tasks);
     assert_eq!(harness.take_started().len(), 4);
-    for run in 1..=3 {
-        harness.end_run(RunId(run), AttemptEnd::Lost(Loss::NoSpace));
+    for execution in 1..=3 {
+        harness.end_execution(ExecutionId(execution), AttemptEnd::Lost(Loss::NoSpace));
     }
-    let mut run = 4;
+    let mut execution = 4;
     // The full disk has lowered the concurrency limit to one. It rises by one after 16 successes.
     for _ in 0..15 {
-        harness.succeed(RunId(run));
-        run += 1;
+        harness.succeed(ExecutionId(execution));
+        execution += 1;
         assert_eq!(harness.take_started().len(), 1);
     }
-    harness.succeed(RunId(run));
+    harness.succeed(ExecutionId(execution));
     assert_eq!(harness.take_started().len(), 2);
 }
 
@@ -267,14 +267,14 @@ fn on_a_full_disk_tasks_get_their_inputs_one_after_the_other() {
         "the inputs of tasks 2 and 3 are not fetched again yet"
     );
     harness.finish_fetch(link, 1, FetchResult::Stored);
-    let [(run, started_attempt)] = harness.take_started()[..] else {
+    let [(execution, started_attempt)] = harness.take_started()[..] else {
         panic!("task 1 starts once its input has arrived");
     };
     assert_eq!(started_attempt, first(1));
     assert_eq!(std::mem::take(&mut harness.fetches), [(link, digest(2))]);
     harness.finish_fetch(link, 2, FetchResult::DiskFull);
     assert_eq!(std::mem::take(&mut harness.fetches), [(link, digest(2))]);
-    harness.succeed(run);
+    harness.succeed(execution);
     harness.take_frames(link);
     harness.acknowledge(link, &[first(1)]);
     harness.deleted_files.clear();
@@ -293,19 +293,19 @@ fn on_a_full_disk_tasks_get_their_inputs_one_after_the_other() {
 }
 
 #[test]
-fn a_run_that_finds_the_disk_full_makes_waiting_attempts_release_their_inputs() {
+fn an_execution_that_finds_the_disk_full_makes_waiting_attempts_release_their_inputs() {
     let (mut harness, link) = Harness::linked();
     for n in 1..=2 {
         harness.assign(link, &template(4, &[n]), &[first(n.into())]);
         harness.finish_fetch(link, n, FetchResult::Stored);
     }
     harness.assign(link, &template(4, &[3]), &[first(3)]);
-    assert_eq!(harness.take_started(), [(RunId(1), first(1))]);
+    assert_eq!(harness.take_started(), [(ExecutionId(1), first(1))]);
     harness.fetches.clear();
-    harness.end_run(RunId(1), AttemptEnd::Lost(Loss::NoSpace));
+    harness.end_execution(ExecutionId(1), AttemptEnd::Lost(Loss::NoSpace));
     assert_eq!(harness.deleted_files, [digest(3), digest(2)]);
-    assert_eq!(harness.take_started(), [(RunId(2), first(1))]);
-    harness.succeed(RunId(2));
+    assert_eq!(harness.take_started(), [(ExecutionId(2), first(1))]);
+    harness.succeed(ExecutionId(2));
     assert_eq!(
         harness.fetches,
         [(link, digest(2))],
@@ -320,7 +320,7 @@ fn s1_attempt_waiting_for_disk_space_is_returned_after_a_timeout() {
         harness.assign(link, &template(4, &[n]), &[first(n.into())]);
         harness.finish_fetch(link, n, FetchResult::Stored);
     }
-    harness.end_run(RunId(1), AttemptEnd::Lost(Loss::NoSpace));
+    harness.end_execution(ExecutionId(1), AttemptEnd::Lost(Loss::NoSpace));
     assert_eq!(summarize_reports(&harness.take_frames(link)).1, []);
 
     // Task 1 runs again, while task 2 has given up its input and waits for space.
@@ -332,7 +332,7 @@ fn s1_attempt_waiting_for_disk_space_is_returned_after_a_timeout() {
 }
 
 #[test]
-fn an_input_that_finds_the_disk_full_waits_while_a_run_may_free_space() {
+fn an_input_that_finds_the_disk_full_waits_while_an_execution_may_free_space() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(1, &[]), &[first(1)]);
     harness.assign(link, &template(1, &[2]), &[first(2)]);
@@ -341,7 +341,7 @@ fn an_input_that_finds_the_disk_full_waits_while_a_run_may_free_space() {
         assert_eq!(harness.fetches.len(), tries);
         harness.finish_fetch(link, 2, FetchResult::DiskFull);
     }
-    harness.succeed(RunId(1));
+    harness.succeed(ExecutionId(1));
     harness.finish_fetch(link, 2, FetchResult::DiskFull);
     assert_eq!(
         summarize_reports(&harness.take_frames(link)).1,
@@ -389,7 +389,7 @@ fn an_attempt_fails_if_the_names_of_its_outputs_do_not_fit_a_frame() {
             OutputLocation::Master,
         )
     };
-    harness.end_run(RunId(1), success((0..4_000).map(output).collect()));
+    harness.end_execution(ExecutionId(1), success((0..4_000).map(output).collect()));
     assert_eq!(
         summarize_reports(&harness.take_frames(link)).0,
         [(first(1), Err(Failure::TooMuchOutput))]
@@ -406,7 +406,11 @@ fn a_report_is_delayed_only_while_there_is_other_work() {
     let started = harness.take_started();
     let ended = |n: usize| {
         let end = Some(success(Vec::new()));
-        Input::Local(RunnerEvent::Ended { run: started[n].0, end, missing_inputs: Vec::new() })
+        Input::Local(RunnerEvent::Ended {
+            execution: started[n].0,
+            end,
+            missing_inputs: Vec::new(),
+        })
     };
     harness.input(ended(0));
     harness.input(Input::Tick);
@@ -430,7 +434,7 @@ fn task_is_refused_if_the_worker_lacks_a_feature() {
     // The worker's only feature is `matlab`.
     harness.assign(link, &template_with_features("matlab"), &[first(1)]);
     harness.assign(link, &template_with_features("matlab gaussian"), &[first(2)]);
-    assert_eq!(harness.take_started(), [(RunId(1), first(1))]);
+    assert_eq!(harness.take_started(), [(ExecutionId(1), first(1))]);
     harness.tick();
     let (_, lost) = summarize_reports(&harness.take_frames(link));
     assert_eq!(lost, [(first(2), Loss::NotServed)]);

@@ -2,7 +2,7 @@
 //! every step.
 //!
 //! The test plays both the worker's parent and its task runner. The parent assigns *attempts* at
-//! tasks, and the worker asks the task runner to start a *run* for each attempt.
+//! tasks, and the worker asks the task runner to start an *execution* for each attempt.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use muster_proto::task::{TaskBody, Template};
 use muster_proto::wire::{Ack, Assign, Assigned, Cancel, CloseCode, Frame};
 use muster_proto::{Digest, Epoch, LinkId, Peer, Resources, Role, Span, TemplateId, Time};
 use muster_worker::{
-    OutputRead, RunId, RunnerCommand, RunnerEvent, StartRun, Worker, WorkerConfig,
+    ExecutionId, OutputRead, RunnerCommand, RunnerEvent, StartExecution, Worker, WorkerConfig,
 };
 
 use muster_testkit::samples::{self, input};
@@ -21,8 +21,9 @@ pub use muster_testkit::samples::{MASTER, TaskAttempt, attempt_no, digest, first
 /// An attempt that ran, and its result.
 pub type FinishedAttempt = (TaskAttempt, Result<(), Failure>);
 
-/// A start request to the task runner: `(new run, run to wait for, the new run's attempt)`.
-pub type StartedRun = (RunId, Option<RunId>, TaskAttempt);
+/// A start request to the task runner:
+/// `(new execution, execution to wait for, the new execution's attempt)`.
+pub type StartedExecution = (ExecutionId, Option<ExecutionId>, TaskAttempt);
 
 pub struct Harness {
     pub worker: Worker,
@@ -30,10 +31,10 @@ pub struct Harness {
     sent: Vec<(LinkId, Frame)>,
     pub fetches: Vec<(LinkId, Digest)>,
     pub closed: Vec<(LinkId, CloseCode)>,
-    starts: Vec<StartRun>,
-    pub killed: Vec<RunId>,
-    pub stopped: Vec<RunId>,
-    pub recalled: Vec<RunId>,
+    starts: Vec<StartExecution>,
+    pub killed: Vec<ExecutionId>,
+    pub stopped: Vec<ExecutionId>,
+    pub recalled: Vec<ExecutionId>,
     /// The number of times that the task runner was told to free space.
     pub free_space_requests: u32,
     pub reads: Vec<OutputRead>,
@@ -105,9 +106,9 @@ impl Harness {
                 Output::Store(request) => panic!("unexpected: {request:?}"),
                 Output::Close { link, code } => self.closed.push((link, code)),
                 Output::Local(RunnerCommand::Start(start)) => self.starts.push(*start),
-                Output::Local(RunnerCommand::Recall(run)) => self.recalled.push(run),
-                Output::Local(RunnerCommand::Kill(run, _)) => self.killed.push(run),
-                Output::Local(RunnerCommand::Stop(run)) => self.stopped.push(run),
+                Output::Local(RunnerCommand::Recall(execution)) => self.recalled.push(execution),
+                Output::Local(RunnerCommand::Kill(execution, _)) => self.killed.push(execution),
+                Output::Local(RunnerCommand::Stop(execution)) => self.stopped.push(execution),
                 Output::Local(RunnerCommand::FreeSpace) => self.free_space_requests += 1,
                 Output::Local(RunnerCommand::ReadOutput(read)) => self.reads.push(*read),
             }
@@ -192,41 +193,42 @@ impl Harness {
         self.tick();
     }
 
-    /// Takes the runs that were started.
-    pub fn take_started(&mut self) -> Vec<(RunId, TaskAttempt)> {
+    /// Takes the executions that were started.
+    pub fn take_started(&mut self) -> Vec<(ExecutionId, TaskAttempt)> {
         let starts = std::mem::take(&mut self.starts);
         starts
             .into_iter()
-            .map(|start| (start.run, (start.attempt.key.task, start.attempt.attempt_no)))
+            .map(|start| (start.execution, (start.attempt.key.task, start.attempt.attempt_no)))
             .collect()
     }
 
-    /// Like `take_started`, but also returns the run that each new run must wait for, if any.
-    pub fn take_started_or_queued(&mut self) -> Vec<StartedRun> {
+    /// Like `take_started`, but also returns the execution that each new execution must wait for,
+    /// if any.
+    pub fn take_started_or_queued(&mut self) -> Vec<StartedExecution> {
         let starts = std::mem::take(&mut self.starts);
-        let to_started_run = |start: StartRun| {
+        let to_started_run = |start: StartExecution| {
             let attempt = (start.attempt.key.task, start.attempt.attempt_no);
-            (start.run, start.after, attempt)
+            (start.execution, start.after, attempt)
         };
         starts.into_iter().map(to_started_run).collect()
     }
 
-    /// Reports that a run has ended. `end` is `None` if it was recalled before it started.
-    pub fn end_run(&mut self, run: RunId, end: impl Into<Option<AttemptEnd>>) {
+    /// Reports that an execution has ended. `end` is `None` if it was recalled before it started.
+    pub fn end_execution(&mut self, execution: ExecutionId, end: impl Into<Option<AttemptEnd>>) {
         self.input(Input::Local(RunnerEvent::Ended {
-            run,
+            execution,
             end: end.into(),
             missing_inputs: Vec::new(),
         }));
         self.tick();
     }
 
-    pub fn succeed(&mut self, run: RunId) {
-        self.end_run(run, success(Vec::new()));
+    pub fn succeed(&mut self, execution: ExecutionId) {
+        self.end_execution(execution, success(Vec::new()));
     }
 }
 
-/// What the task runner reports for a run that it has killed.
+/// What the task runner reports for an execution that it has killed.
 pub const KILLED: AttemptEnd = AttemptEnd::Lost(Loss::WorkerFault);
 
 /// Returns a successful result with a run time of one second.
@@ -260,7 +262,9 @@ pub fn summarize_reports(frames: &[Frame]) -> (Vec<FinishedAttempt>, Vec<(TaskAt
         if let Frame::Reports(frame) = frame {
             for AttemptReport { task, attempt_no, end } in &frame.reports {
                 match end {
-                    AttemptEnd::Ran(run) => ran.push(((*task, *attempt_no), run.result.clone())),
+                    AttemptEnd::Ran(execution) => {
+                        ran.push(((*task, *attempt_no), execution.result.clone()))
+                    }
                     AttemptEnd::TooLarge(_) => lost.push(((*task, *attempt_no), Loss::NoSpace)),
                     AttemptEnd::Lost(loss) => lost.push(((*task, *attempt_no), *loss)),
                 }

@@ -29,7 +29,7 @@ fn a_result_is_held_for_as_long_as_the_task_ran_and_at_most_a_second() {
         harness.assign(link, &template(1, &[]), &[first(1)]);
         let ended_at = harness.now;
 
-        end_run(&mut harness, ran(result.clone(), run_ms));
+        end_execution(&mut harness, ran(result.clone(), run_ms));
 
         if hold_ms > 0 {
             assert_eq!(summarize_reports(&harness.take_frames(link)), (vec![], vec![]));
@@ -45,7 +45,7 @@ fn the_slot_continues_during_the_hold() {
     let (mut harness, link) = worker(true);
     harness.assign(link, &template(4, &[]), &[first(1), first(2)]);
 
-    end_run(&mut harness, ran(Ok(()), 60_000));
+    end_execution(&mut harness, ran(Ok(()), 60_000));
 
     assert_eq!(harness.take_started()[0].1, first(2));
     assert_eq!(summarize_reports(&harness.take_frames(link)), (vec![], vec![]));
@@ -58,7 +58,7 @@ fn w1_a_signal_during_the_hold_interrupts_the_attempt() {
         harness.assign(link, &Template { checkpoint: has_saved, ..template(1, &[]) }, &[first(1)]);
         let mut success = ran(Ok(()), 60_000);
         success.interruption = has_saved.then(snapshot);
-        end_run(&mut harness, success);
+        end_execution(&mut harness, success);
 
         if is_cancelled {
             harness.receive(link, Stop { master: MASTER, attempts: vec![first(1)] });
@@ -83,7 +83,10 @@ fn a_provisional_snapshot_is_dropped_if_no_signal_follows() {
     let (mut harness, link) = worker(false);
     harness.assign(link, &Template { checkpoint: true, ..template(1, &[]) }, &[first(1)]);
 
-    end_run(&mut harness, RunResult { interruption: Some(snapshot()), ..ran(Ok(()), 60_000) });
+    end_execution(
+        &mut harness,
+        RunResult { interruption: Some(snapshot()), ..ran(Ok(()), 60_000) },
+    );
     harness.tick();
 
     let frames = harness.take_frames(link);
@@ -98,7 +101,7 @@ fn an_unusable_job_reports_its_last_result_and_starts_nothing_more() {
     harness.assign(link, &template(0, &[]), &[first(1), first(2)]);
 
     harness.input(Input::Local(RunnerEvent::JobUnusable));
-    end_run(&mut harness, ran(Err(Failure::TimeLimit), 5));
+    end_execution(&mut harness, ran(Err(Failure::TimeLimit), 5));
 
     let (ran, lost) = summarize_reports(&harness.take_frames(link));
     assert_eq!(ran, [(first(1), Err(Failure::TimeLimit))]);
@@ -122,11 +125,11 @@ fn snapshot() -> Box<Interruption> {
     Box::new(Interruption { checkpoint: Some(Checkpoint::default()) })
 }
 
-/// Ends the run that has started, without advancing the clock.
-fn end_run(harness: &mut Harness, run_result: RunResult) {
-    let (run, _) = harness.take_started()[0];
+/// Ends the execution that has started, without advancing the clock.
+fn end_execution(harness: &mut Harness, run_result: RunResult) {
+    let (execution, _) = harness.take_started()[0];
     let end = Some(AttemptEnd::Ran(run_result.into()));
-    harness.input(Input::Local(RunnerEvent::Ended { run, end, missing_inputs: Vec::new() }));
+    harness.input(Input::Local(RunnerEvent::Ended { execution, end, missing_inputs: Vec::new() }));
     harness.input(Input::Tick);
 }
 

@@ -6,21 +6,21 @@ use muster_proto::wire::{
     Frame, OutputChunk, OutputSource, OutputUnavailable, ReadOutput, ReadOutputReply,
 };
 use muster_proto::{LinkId, Span, TaskId};
-use muster_worker::{OutputRead, RunId, RunnerEvent};
+use muster_worker::{ExecutionId, OutputRead, RunnerEvent};
 
 use crate::harness::{Harness, MASTER, TaskAttempt, first, template};
 use muster_proto::machine::Input;
 
 const REQUEST_ID: u64 = 9;
 
-/// Returns a worker whose task has been running for a second, its parent's link, and the run.
-fn worker_with_running_task() -> (Harness, LinkId, RunId) {
+/// Returns a worker whose task has been running for a second, its parent's link, and the execution.
+fn worker_with_running_task() -> (Harness, LinkId, ExecutionId) {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(1, &[]), &[first(1)]);
-    let (run, _) = harness.take_started()[0];
+    let (execution, _) = harness.take_started()[0];
     harness.now = harness.now + Span::secs(1);
     harness.take_frames(link);
-    (harness, link, run)
+    (harness, link, execution)
 }
 
 /// Asks for a task's stderr from byte 3 on. Returns the read that the worker starts, if any.
@@ -55,22 +55,23 @@ fn reply(result: Result<OutputChunk, OutputUnavailable>) -> [Frame; 1] {
 
 #[test]
 fn the_output_of_a_running_task_can_be_read() {
-    let (mut harness, link, run) = worker_with_running_task();
+    let (mut harness, link, execution) = worker_with_running_task();
     let read = request_read(&mut harness, link, first(1))
         .expect("the worker reads a running task's output");
-    assert_eq!((read.run, read.from), (run, 3));
+    assert_eq!((read.execution, read.from), (execution, 3));
     assert_eq!(read.source, OutputSource::Stderr);
     let result = Ok(chunk(&read));
     assert_eq!(answer_read(&mut harness, link, read), reply(result));
 }
 
 #[test]
-fn output_that_was_read_after_the_end_of_the_run_is_not_returned() {
-    let (mut harness, link, run) = worker_with_running_task();
+fn output_that_was_read_after_the_end_of_the_execution_is_not_returned() {
+    let (mut harness, link, execution) = worker_with_running_task();
     let read = request_read(&mut harness, link, first(1))
         .expect("the worker reads a running task's output");
-    // The run ends during the read, so the data could come from the next run in the slot.
-    harness.succeed(run);
+    // The execution ends during the read, so the data could come from the next execution in the
+    // slot.
+    harness.succeed(execution);
     harness.take_frames(link);
     assert_eq!(answer_read(&mut harness, link, read), reply(Err(OutputUnavailable::Waiting)));
 }
@@ -87,12 +88,12 @@ fn a_task_that_does_not_run_has_no_output() {
 }
 
 #[test]
-fn the_output_of_a_run_is_not_read_while_others_may_be_queued_behind_it() {
+fn the_output_of_an_execution_is_not_read_while_others_may_be_queued_behind_it() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(1, &[]), &[first(1)]);
     harness.take_frames(link);
-    // No time has passed. During a run's first 20 ms, the worker may queue other runs behind it in
-    // the same slot, and a read could return their output instead.
+    // No time has passed. During an execution's first 20 ms, the worker may queue other executions
+    // behind it in the same slot, and a read could return their output instead.
     assert!(request_read(&mut harness, link, first(1)).is_none());
     assert_eq!(harness.take_frames(link), reply(Err(OutputUnavailable::Waiting)));
 }

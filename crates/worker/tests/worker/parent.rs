@@ -1,6 +1,6 @@
 //! Tests of the worker's link to its parent: reconnecting, resending results, and draining.
 //!
-//! The worker gives each attempt that it starts the next `RunId`. It has four cores, and
+//! The worker gives each attempt that it starts the next `ExecutionId`. It has four cores, and
 //! `template(1, &[7])` describes tasks that need one core and sample file 7. `summarize_reports`
 //! returns the pair (finished attempts, lost attempts).
 
@@ -9,7 +9,7 @@ use muster_proto::outcome::{Loss, ReturnedFile};
 use muster_proto::task::{FileRef, OutputLocation};
 use muster_proto::wire::{CloseCode, Frame, Offer};
 use muster_proto::{AttemptId, RelPath, Resources, TaskKey};
-use muster_worker::RunId;
+use muster_worker::ExecutionId;
 
 use crate::harness::{
     Harness, KILLED, MASTER, digest, first, success, summarize_reports, template,
@@ -68,7 +68,7 @@ fn a_result_is_sent_on_every_new_link_until_it_is_acknowledged() {
         FileRef { digest: digest(5), bytes: 10 },
         OutputLocation::Master,
     );
-    harness.end_run(RunId(1), success(vec![output]));
+    harness.end_execution(ExecutionId(1), success(vec![output]));
     assert_eq!(summarize_reports(&harness.take_frames(link)).0, [(first(1), Ok(()))]);
     harness.disconnect(link);
     let link = harness.connect_parent("f1");
@@ -93,15 +93,15 @@ fn a_result_is_sent_on_every_new_link_until_it_is_acknowledged() {
 }
 
 #[test]
-fn runs_continue_while_disconnected() {
+fn executions_continue_while_disconnected() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(4, &[]), &[first(1), first(2)]);
     harness.take_started();
     harness.disconnect(link);
-    harness.succeed(RunId(1));
+    harness.succeed(ExecutionId(1));
     assert_eq!(
         harness.take_started(),
-        [(RunId(2), first(2))],
+        [(ExecutionId(2), first(2))],
         "a waiting task starts without a parent"
     );
     let link = harness.connect_parent("f1");
@@ -117,7 +117,7 @@ fn unfinished_fetches_continue_from_the_next_parent() {
     let new_link = harness.connect_parent("f1");
     assert_eq!(harness.fetches, [(link, digest(7)), (new_link, digest(7))]);
     harness.finish_fetch(new_link, 7, FetchResult::Stored);
-    assert_eq!(harness.take_started(), [(RunId(1), first(1))]);
+    assert_eq!(harness.take_started(), [(ExecutionId(1), first(1))]);
 }
 
 #[test]
@@ -127,14 +127,14 @@ fn a_newer_link_to_a_parent_replaces_the_older() {
     assert_eq!(harness.closed, [(older, CloseCode::Superseded)]);
     harness.disconnect(older);
     harness.assign(newer, &template(1, &[]), &[first(1)]);
-    assert_eq!(harness.take_started(), [(RunId(1), first(1))]);
+    assert_eq!(harness.take_started(), [(ExecutionId(1), first(1))]);
 }
 
 #[test]
 fn a_draining_worker_hands_attempts_back_and_keeps_results_until_they_are_acknowledged() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(2, &[]), &[first(1), first(2), first(3)]);
-    harness.succeed(RunId(1));
+    harness.succeed(ExecutionId(1));
     harness.take_frames(link);
     harness.input(Input::Drain);
     harness.tick();
@@ -146,8 +146,8 @@ fn a_draining_worker_hands_attempts_back_and_keeps_results_until_they_are_acknow
         frames.iter().any(|frame| matches!(frame, Frame::Offer(offer) if offer.shapes.is_empty()))
     );
     assert!(!harness.worker.is_drained());
-    for run in harness.killed.clone() {
-        harness.end_run(run, KILLED);
+    for execution in harness.killed.clone() {
+        harness.end_execution(execution, KILLED);
     }
     assert!(!harness.worker.is_drained(), "the result of task 1 is not acknowledged yet");
     harness.assign(link, &template(1, &[]), &[first(9)]);

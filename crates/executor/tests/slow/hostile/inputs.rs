@@ -101,13 +101,13 @@ fn private_copy_cases() -> Vec<Case> {
 fn tampered_idle_copy_is_not_reused() {
     let mut fixture = Fixture::new("lent");
     let assert_input_is_intact = |fixture: &mut Fixture| {
-        let mut run = fixture.build_run("cat large", &[]);
+        let mut execution = fixture.build_execution("cat large", &[]);
         // A large input with an explicit mode and time gets a private copy in `../copies`.
-        for input in &mut run.inputs {
+        for input in &mut execution.inputs {
             input.kind =
                 InputKind::File(FileAttributes { mode: 0o644, modified_ns: 1_000_000_000 });
         }
-        let finished = fixture.supervisor.run(&run);
+        let finished = fixture.supervisor.run(&execution);
         let stdout_digest = finished.stdout.file.expect("long stdout is saved in the store");
         assert!(fixture.world.contents(stdout_digest) == large_contents().as_bytes());
     };
@@ -120,10 +120,15 @@ fn tampered_idle_copy_is_not_reused() {
         ),
         ("a link", "for f in ../copies/*; do rm $f; ln -s $PROTECTED/precious $f; done"),
     ] {
-        // Tamper from a run without inputs, so that the cached copy is idle while it is changed.
-        let mut run = fixture.build_run(script, &[]);
-        run.inputs.clear();
-        assert_eq!(fixture.supervisor.run(&run).reason, ExitReason::Exited(0), "{description}");
+        // Tamper from an execution without inputs, so that the cached copy is idle while it is
+        // changed.
+        let mut execution = fixture.build_execution(script, &[]);
+        execution.inputs.clear();
+        assert_eq!(
+            fixture.supervisor.run(&execution).reason,
+            ExitReason::Exited(0),
+            "{description}"
+        );
         assert_input_is_intact(&mut fixture);
         fixture.assert_intact_after(description, &[]);
     }
@@ -135,9 +140,9 @@ fn inputs_with_conflicting_paths_are_not_staged() {
     let mut fixture = Fixture::new("clash");
     for (names, conflicting_name) in [(["a", "a/b"], "a/b"), (["a/b", "a"], "a"), (["a", "a"], "a")]
     {
-        let mut run = fixture.build_run("true", &[]);
-        run.inputs = names.map(|name| fixture.world.input(name, SMALL_CONTENTS)).into();
-        let finished = fixture.supervisor.run(&run);
+        let mut execution = fixture.build_execution("true", &[]);
+        execution.inputs = names.map(|name| fixture.world.input(name, SMALL_CONTENTS)).into();
+        let finished = fixture.supervisor.run(&execution);
         let reports_conflict = matches!(&finished.reason, ExitReason::StagingFailed { name, .. } if *name == rel_path(conflicting_name));
         assert!(reports_conflict, "{names:?}: {finished:?}");
         fixture.assert_intact_after(conflicting_name, &[]);

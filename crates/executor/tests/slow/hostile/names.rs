@@ -20,17 +20,17 @@ fn hostile_name_is_rejected_or_stays_in_sandbox() {
     for &(case, name) in &accepted {
         // The name is both input and output. The script checks that the sandbox holds exactly one
         // file, and touches it so that it counts as written.
-        let mut run = fixture.build_run(
+        let mut execution = fixture.build_execution(
             "[ \"$(find . -type f | wc -l)\" = 1 ] && find . -type f -exec touch {} +",
             &[name],
         );
-        run.inputs = vec![fixture.world.input(name, "contents")];
-        let finished = fixture.supervisor.run(&run);
+        execution.inputs = vec![fixture.world.input(name, "contents")];
+        let finished = fixture.supervisor.run(&execution);
         assert_eq!(finished.reason, ExitReason::Exited(0), "{case}: {}", text(&finished.stderr));
         let [output] = &finished.outputs[..] else {
             panic!("{case}: {finished:?}");
         };
-        assert_eq!((output.name.as_str(), output.file), (name, run.inputs[0].file), "{case}");
+        assert_eq!((output.name.as_str(), output.file), (name, execution.inputs[0].file), "{case}");
         fixture.assert_intact_after(case, &[]);
     }
     fixture.close();

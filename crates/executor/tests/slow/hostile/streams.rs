@@ -74,9 +74,9 @@ fn long_stream_is_stored_even_if_its_file_is_replaced() {
     for replace_command in
         ["ln -s $PROTECTED/precious", "mkdir", "mkfifo", "ln $PROTECTED/precious", "touch"]
     {
-        let run =
-            fixture.build_run(&format!("rm ../out; {replace_command} ../out; seq 10000"), &[]);
-        let finished = fixture.supervisor.run(&run);
+        let execution = fixture
+            .build_execution(&format!("rm ../out; {replace_command} ../out; seq 10000"), &[]);
+        let finished = fixture.supervisor.run(&execution);
         let stdout_digest = finished.stdout.file.expect("long stdout is saved in the store");
         assert!(fixture.world.contents(stdout_digest) == expected.as_bytes(), "{replace_command}");
         fixture.assert_intact_after(replace_command, &[]);

@@ -14,7 +14,7 @@ use std::time::UNIX_EPOCH;
 use muster_describe::ensemble::{Ensemble, InputFiles, TaskDigests};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
-use muster_proto::submit::{RowRun, SubmitKey};
+use muster_proto::submit::{RowRange, SubmitKey};
 use muster_proto::task_set::TaskSet;
 use muster_transport::runtime::{join_blocking, spawn_blocking};
 
@@ -43,8 +43,10 @@ pub(crate) async fn find_open_tasks(
     let mut matched =
         BTreeMap::from_iter(resume_file_tasks.into_iter().map(|(task, position)| (position, task)));
     let row_ranges = client.submit_by_key(key).await?.map(|submit| submit.runs).unwrap_or_default();
-    let mut unmatched =
-        client.pending(&row_ranges.iter().map(RowRun::range).collect()).await?.unwrap_or_default();
+    let mut unmatched = client
+        .pending(&row_ranges.iter().map(RowRange::range).collect())
+        .await?
+        .unwrap_or_default();
     if unmatched.is_empty() {
         return Ok(KilledRunTasks { matched, unmatched });
     }

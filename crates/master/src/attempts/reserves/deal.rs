@@ -166,8 +166,8 @@ impl Leases {
         }
         for site in self.reserves.sites.values_mut() {
             let withdrawn = std::mem::take(&mut site.pending_withdrawals);
-            // A site that has reported a lost run waits for a confirmation. Any update serves as
-            // the confirmation, so send an empty update if there is nothing to withdraw.
+            // A site that has reported a lost execution waits for a confirmation. Any update serves
+            // as the confirmation, so send an empty update if there is nothing to withdraw.
             let needs_empty_frame =
                 std::mem::take(&mut site.has_unconfirmed_loss) && withdrawn.is_empty();
             if let Some((_, link)) = site.connection.filter(|_| site.sent_enabled == Some(true)) {

@@ -13,7 +13,7 @@ use super::Reserves;
 use crate::attempts::Attempts;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
-use crate::attempts::results::ReportedRun;
+use crate::attempts::results::ReportedResult;
 use crate::journal::MasterJournal;
 use crate::views::event_log::log_started;
 use crate::views::history::TaskEvent;
@@ -110,7 +110,7 @@ impl Leases {
         true
     }
 
-    /// Counts a run that a site lost while it was disconnected from the master.
+    /// Counts an execution that a site lost while it was disconnected from the master.
     pub fn note_site_loss(
         &mut self,
         now: Time,
@@ -128,7 +128,7 @@ impl Leases {
             return;
         }
         let task_state = self.tasks.or_default(task);
-        task_state.site_runs = task_state.site_runs.saturating_add(1);
+        task_state.site_executions = task_state.site_executions.saturating_add(1);
         self.counts.add_lease();
         self.counts.add_loss(loss);
         self.history.add(now, task, TaskEvent::Lost(attempt.attempt_no, loss));
@@ -148,11 +148,11 @@ impl Leases {
             let task_state = self.tasks.or_default(task);
             // A new entry is counted in `returned`, the attempts that never started, so undo that.
             // A restart of the master resets the counters, so an older entry is instead added to
-            // `site_runs`, the starts without a lease.
+            // `site_executions`, the starts without a lease.
             if attempt.attempt_no.epoch == state.epoch {
                 task_state.returned = task_state.returned.saturating_sub(1);
             } else {
-                task_state.site_runs = task_state.site_runs.saturating_add(1);
+                task_state.site_executions = task_state.site_executions.saturating_add(1);
             }
         }
         is_reserved
@@ -160,7 +160,8 @@ impl Leases {
 }
 
 impl Reserves {
-    /// Notes that a reserved task was leased, so that a run by its disconnected site is counted.
+    /// Notes that a reserved task was leased, so that an execution by its disconnected site is
+    /// counted.
     fn note_lease_elsewhere(&mut self, state: &DurableState, task: TaskId) {
         let site = state.reserves.get(task).and_then(|entry| self.sites.get_mut(&*entry.holder));
         if let Some(site) = site.filter(|site| site.connection.is_none()) {
@@ -172,33 +173,33 @@ impl Reserves {
 impl Attempts {
     /// Handles a result for a task that a site ran from its reserve. Leases the task to that site
     /// retroactively, so that the result is judged like any other.
-    pub fn adopt_reserved_run(
+    pub fn adopt_reserved_result(
         &mut self,
         now: Time,
         journal: &mut MasterJournal,
-        run: &ReportedRun,
+        reported: &ReportedResult,
         out: &mut Vec<Effect>,
     ) {
-        if !self.leases.note_reserve_start(journal, run.attempt, run.child, out) {
+        if !self.leases.note_reserve_start(journal, reported.attempt, reported.child, out) {
             return;
         }
-        self.leases.reserves.note_result(now, run.link);
+        self.leases.reserves.note_result(now, reported.link);
         // An immediate failure may be the site's fault, unless similar tasks work on that host. For
         // example, a site that lacks the program fails its whole reserve at once. Grant no lease
         // in that case, so that the task runs again.
-        let run_result = &*run.ran;
+        let run_result = &*reported.ran;
         let may_be_site_fault = run_result.result.is_err()
             && run_result.measured.wall < AT_ONCE_MAX
             && !run_result.kind_works_here;
-        if !may_be_site_fault && self.leases.tasks.holder_of(run.task()).is_none() {
+        if !may_be_site_fault && self.leases.tasks.holder_of(reported.task()).is_none() {
             let held = HeldAttempt {
-                attempt: run.attempt,
+                attempt: reported.attempt,
                 resources: Resources::default(),
                 run_time: Span::ZERO,
                 basis: run_result.basis,
             };
-            self.reconcile_attempt(now, journal, run.link, run.child, &held, out);
-            self.promote_lease_ahead(now, journal, run.task(), out);
+            self.reconcile_attempt(now, journal, reported.link, reported.child, &held, out);
+            self.promote_lease_ahead(now, journal, reported.task(), out);
         }
     }
 }

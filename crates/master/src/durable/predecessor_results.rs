@@ -75,7 +75,7 @@ impl DurableState {
 
     /// Adds an outcome to the expected basis of each successor that is leased ahead.
     pub(crate) fn update_successor_bases(&mut self, outcome: &Outcome) {
-        let run = match &outcome.kind {
+        let run_result = match &outcome.kind {
             OutcomeKind::Ran { attempt_no, ran } => Some((*attempt_no, &**ran)),
             OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => None,
         };
@@ -85,7 +85,7 @@ impl DurableState {
             let open_task = self.open.get_mut(&successor);
             let progress = open_task.and_then(|open_task| open_task.body.progress.as_mut());
             if let Some(lease) = progress.and_then(|progress| progress.lease_ahead.as_mut()) {
-                lease.follow(outcome.task, run);
+                lease.follow(outcome.task, run_result);
             }
         }
     }

@@ -21,41 +21,43 @@ use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 
 use super::{Collector, PACKED_BYTES_MAX, SEPARATE_FILES_MAX, split_name, store_failure};
 use crate::checkpoint::SavedFiles;
-use crate::message::{ExitReason, RunSpec};
+use crate::message::{ExecutionSpec, ExitReason};
 
 impl Collector<'_> {
-    /// Collects the files that only the snapshot needs into `saved`. The run's result is unchanged,
-    /// even if this fails.
+    /// Collects the files that only the snapshot needs into `saved`. The execution's result is
+    /// unchanged, even if this fails.
     pub(super) fn collect_snapshot_files(
         &mut self,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         has_succeeded: bool,
         saved: &mut SavedFiles,
     ) -> Result<(), ExitReason> {
         let outputs = take(&mut self.outputs);
         let dropped = take(&mut self.dropped);
-        let result = self.collect_remaining_files(run, has_succeeded, saved);
+        let result = self.collect_remaining_files(execution, has_succeeded, saved);
         (self.outputs, self.dropped) = (outputs, dropped);
         result
     }
 
     fn collect_remaining_files(
         &mut self,
-        run: &RunSpec,
+        execution: &ExecutionSpec,
         has_succeeded: bool,
         saved: &mut SavedFiles,
     ) -> Result<(), ExitReason> {
         if has_succeeded {
             let is_for_failure =
                 |when| matches!(when, ReturnWhen::Failure | ReturnWhen::Checkpoint);
-            for output in run.outputs.iter().filter(|output| is_for_failure(output.when)) {
+            for output in execution.outputs.iter().filter(|output| is_for_failure(output.when)) {
                 self.collect_declared(&optional_output(&output.name))?;
             }
             self.collect_links()?;
             self.finish_pack()?;
             saved.returned = take(&mut self.outputs);
         } else {
-            for output in run.outputs.iter().filter(|output| output.when == ReturnWhen::Success) {
+            for output in
+                execution.outputs.iter().filter(|output| output.when == ReturnWhen::Success)
+            {
                 self.collect_declared(&optional_output(&output.name))?;
             }
         }
@@ -91,11 +93,14 @@ impl Collector<'_> {
 
     /// Adds the inputs recorded by `record_unchanged_input`, so that a later task gets the complete
     /// directory.
-    pub(super) fn collect_unchanged(&mut self, run: &RunSpec) -> Result<(), ExitReason> {
+    pub(super) fn collect_unchanged(
+        &mut self,
+        execution: &ExecutionSpec,
+    ) -> Result<(), ExitReason> {
         if self.unchanged_inputs.is_empty() {
             return Ok(());
         }
-        let inputs = run.inputs.iter().filter(|input| input.kind != InputKind::Archive);
+        let inputs = execution.inputs.iter().filter(|input| input.kind != InputKind::Archive);
         let inputs: HashMap<&RelPath, FileRef> =
             inputs.map(|input| (&input.name, input.file)).collect();
         for (name, location) in std::mem::take(&mut self.unchanged_inputs) {

@@ -52,10 +52,10 @@ fn a_short_task_moves_before_a_long_one_of_the_same_site() {
 }
 
 #[test]
-fn run_with_more_progress_continues() {
+fn attempt_with_more_progress_continues() {
     // When the site returns, the replacement has run for 20 s. The original attempt is kept if it
     // has run for 80 s, but not if it has run for 10 s.
-    for (original_run_secs, keeps_original) in [(80, true), (10, false)] {
+    for (original_secs, keeps_original) in [(80, true), (10, false)] {
         let (mut harness, worker) = disconnect_site_after(Harness::new(), Span::secs(1));
         harness.advance(FOREMAN_GRACE);
         let replacement = harness.take_assigned(worker)[0];
@@ -64,7 +64,7 @@ fn run_with_more_progress_continues() {
         let site = harness.reconnect_running(
             &peer(Role::Foreman, "f1"),
             first(1),
-            Span::secs(original_run_secs),
+            Span::secs(original_secs),
         );
 
         let cancels = [site, worker].map(|link| cancelled(&harness.take_frames(link)));
@@ -76,7 +76,7 @@ fn run_with_more_progress_continues() {
 }
 
 #[test]
-fn a_run_that_is_behind_the_checkpoint_is_cancelled() {
+fn an_attempt_that_is_behind_the_checkpoint_is_cancelled() {
     let mut harness = Harness::new();
     harness.submit_tasks(crate::checkpoints::checkpointing_template(0), 1);
     let site = harness.add_foreman("f1");

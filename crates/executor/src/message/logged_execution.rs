@@ -6,13 +6,13 @@ use muster_proto::outcome::{CapturedStream, Interruption};
 use muster_proto::{Digest, Span};
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::{ExitReason, FinishedRun, MissingOutput};
+use super::{ExitReason, FinishedExecution, MissingOutput};
 
-/// The serialized layout of [`FinishedRun`], in which `outputs`, `dropped_files` and `lower_limits`
-/// are merged into one list.
+/// The serialized layout of [`FinishedExecution`], in which `outputs`, `dropped_files` and
+/// `lower_limits` are merged into one list.
 #[derive(Deserialize)]
-pub(super) struct LoggedRun {
-    run_id: u64,
+pub(super) struct LoggedExecution {
+    execution_id: u64,
     reason: ExitReason,
     wall: Span,
     user: Span,
@@ -34,11 +34,11 @@ pub(super) struct LoggedRun {
     killed_processes: Vec<String>,
 }
 
-impl From<LoggedRun> for FinishedRun {
-    fn from(logged: LoggedRun) -> Self {
+impl From<LoggedExecution> for FinishedExecution {
+    fn from(logged: LoggedExecution) -> Self {
         let list = outputs::split(logged.outputs);
         Self {
-            run_id: logged.run_id,
+            execution_id: logged.execution_id,
             reason: logged.reason,
             wall: logged.wall,
             user: logged.user,
@@ -61,12 +61,12 @@ impl From<LoggedRun> for FinishedRun {
     }
 }
 
-/// Serializes in the layout of `LoggedRun` without building one. This works because postcard
+/// Serializes in the layout of `LoggedExecution` without building one. This works because postcard
 /// encodes nested tuples exactly like a flat struct.
-impl Serialize for FinishedRun {
+impl Serialize for FinishedExecution {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self {
-            run_id,
+            execution_id,
             reason,
             wall,
             user,
@@ -89,7 +89,7 @@ impl Serialize for FinishedRun {
         let layout = ListLayout::default();
         let list = outputs::join(outputs, dropped_files, lower_limits, &layout);
         let leading_fields = (
-            run_id,
+            execution_id,
             reason,
             wall,
             user,

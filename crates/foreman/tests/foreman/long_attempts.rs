@@ -35,7 +35,7 @@ fn a_vacated_attempt_goes_to_no_other_worker() {
 }
 
 #[test]
-fn abandoned_long_run_is_adopted_when_its_worker_reconnects() {
+fn abandoned_long_attempt_is_adopted_when_its_worker_reconnects() {
     // The foreman gives the attempt up after the grace period. It takes the attempt back only if
     // the attempt has run for at least ten seconds.
     for (run_time_s, is_kept) in [(80, true), (5, false)] {
@@ -55,7 +55,7 @@ fn abandoned_long_run_is_adopted_when_its_worker_reconnects() {
 }
 
 #[test]
-fn new_attempt_replaces_a_short_run_but_not_a_long_run() {
+fn new_attempt_replaces_a_short_attempt_but_not_a_long_one() {
     let second_attempt = (TaskId(1), attempt_no(1, 2));
     // Each case is how long the first attempt has run, and which attempt the foreman gives up.
     for (run_time_s, evicted) in [(80, second_attempt), (5, first(1))] {

@@ -11,7 +11,7 @@ use muster_proto::{AttemptId, AttemptNo, LinkId, Span, TaskId, Time};
 use crate::DurableState;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::{LiveTasks, TaskStage};
-use crate::attempts::results::ReportedRun;
+use crate::attempts::results::ReportedResult;
 
 /// The refused attempts of each unfinished task, each with the link on which its cancellation was
 /// sent.
@@ -59,16 +59,18 @@ pub(crate) fn should_replace_lease(
     is_preferred && reported.run_time > Span::ZERO && !leases.stopping.contains(task)
 }
 
-/// Returns whether `run` has a later checkpoint: one that covers more run time than the task's
-/// current attempt or stored checkpoint. `run` is the result of an attempt that has lost its lease.
+/// Returns whether `reported` has a later checkpoint: one that covers more run time than the task's
+/// current attempt or stored checkpoint. `reported` is the result of an attempt that has lost its
+/// lease.
 pub(crate) fn has_later_checkpoint(
     now: Time,
     state: &DurableState,
     tasks: &LiveTasks,
-    run: &ReportedRun,
+    reported: &ReportedResult,
 ) -> bool {
-    let is_later = |saved: &Checkpoint| saved.run_time > run_time(now, state, tasks, run.task());
-    run.ran.is_interrupted() && run.ran.checkpoint().is_some_and(is_later)
+    let is_later =
+        |saved: &Checkpoint| saved.run_time > run_time(now, state, tasks, reported.task());
+    reported.ran.is_interrupted() && reported.ran.checkpoint().is_some_and(is_later)
 }
 
 /// Returns an upper bound on a task's run time, from its lease or else its checkpoint.

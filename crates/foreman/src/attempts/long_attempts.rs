@@ -67,7 +67,7 @@ pub(crate) fn vacate(
         if let Some(link) = links.children.link_of(child).filter(|_| may_save) {
             lease.is_revoked = true;
             links.outbox.vacate(link, AttemptId { key, attempt_no: lease.attempt_no });
-            return leases.end_speculative_run(links, key);
+            return leases.end_speculative_execution(links, key);
         }
         leases.cancel_at(links, child, key);
     }
