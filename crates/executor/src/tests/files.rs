@@ -288,7 +288,7 @@ fn root_tasks_link_store_file_exclusively() {
 fn outputs_are_collected_on_success_or_failure_as_declared() {
     let world = World::new("when");
     let mut supervisor = world.supervisor(0);
-    let execution = |script: &str| {
+    let build_execution = |script: &str| {
         let mut execution = with_outputs(sh(script), &["always", "result", "core*"]);
         execution.outputs[1].when = ReturnWhen::Success;
         execution.outputs[2].when = ReturnWhen::Failure;
@@ -301,7 +301,7 @@ fn outputs_are_collected_on_success_or_failure_as_declared() {
         ("touch always core.1; kill -9 $$", ExitReason::Signalled(9), &["always", "core.1"], &[]),
         ("touch always", ExitReason::Exited(0), &["always"], &["result"]),
     ] {
-        let finished = supervisor.run(&run(script));
+        let finished = supervisor.run(&build_execution(script));
         assert_eq!(finished.reason, reason, "{script}");
         let names = finished.outputs.iter().map(|output| output.name.as_str());
         assert_eq!(names.collect::<Vec<_>>(), expected_outputs, "{script}");

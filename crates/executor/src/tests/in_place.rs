@@ -56,9 +56,8 @@ fn a_task_runs_in_the_directory_with_its_limits() {
     assert_eq!(output_metadata.mode() & 0o777, 0o640);
     // `made` is left over from the first execution, so it does not count as an output of this
     // execution.
-    let run_without_writes = in_place(with_outputs(sh("true"), &["made", "none"]), &user_dir);
-    let missing =
-        supervisor.run(&run_without_writes).missing.into_iter().map(|missing| missing.reason);
+    let without_writes = in_place(with_outputs(sh("true"), &["made", "none"]), &user_dir);
+    let missing = supervisor.run(&without_writes).missing.into_iter().map(|missing| missing.reason);
     assert_eq!(missing.collect::<Vec<_>>(), [MissingReason::Unchanged, MissingReason::Absent]);
     let names = fs::read_dir(&user_dir.marker).expect("the marker directory can be listed");
     let names = names.map(|entry| entry.expect("an entry").file_name());

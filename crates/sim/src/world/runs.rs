@@ -248,7 +248,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         };
         // The simulated output of a run is its task ID. If the run has ended, return deliberately
         // wrong output, to test that the worker discards it.
-        let run_spec = process.runs.get(request.run.0);
+        let run_spec = process.runs.get(request.execution.0);
         let written = run_spec.map(|run_spec| run_spec.attempt.key.task.to_string());
         let chunk = OutputChunk {
             attempt_no: request.attempt.attempt_no,

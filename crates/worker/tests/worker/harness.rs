@@ -206,11 +206,11 @@ impl Harness {
     /// if any.
     pub fn take_started_or_queued(&mut self) -> Vec<StartedExecution> {
         let starts = std::mem::take(&mut self.starts);
-        let to_started_run = |start: StartExecution| {
+        let to_started_execution = |start: StartExecution| {
             let attempt = (start.attempt.key.task, start.attempt.attempt_no);
             (start.execution, start.after, attempt)
         };
-        starts.into_iter().map(to_started_run).collect()
+        starts.into_iter().map(to_started_execution).collect()
     }
 
     /// Reports that an execution has ended. `end` is `None` if it was recalled before it started.
