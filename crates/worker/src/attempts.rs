@@ -28,7 +28,7 @@ use muster_proto::limits::{
     RESULTS_HELD_MAX,
 };
 use muster_proto::machine::{FetchResult, Output};
-use muster_proto::outcome::{AttemptEnd, Failure, Loss, RunResult};
+use muster_proto::outcome::{AttemptEnd, Failure, Loss, Resource, RunResult};
 use muster_proto::task::{Command, FileRef, InputFile, InputKind, TaskBody, Template};
 use muster_proto::usage::RunCost;
 use muster_proto::{AttemptId, AttemptNo, Digest, RelPath, Resources, Role, Span, TaskKey, Time};
@@ -121,6 +121,13 @@ impl Worker {
             // Report the attempt as lost instead of failed, because another worker may be able to
             // run it.
             return self.report(attempt, AttemptEnd::Lost(Loss::NotServed));
+        }
+        if let Some(limit) = self.input_bytes_max
+            && let measured = muster_sched::input_bytes(&template, &body)
+            && measured > limit
+        {
+            let failure = Failure::Exhausted { resource: Resource::Disk, measured, limit };
+            return self.report(attempt, AttemptEnd::Ran(self.result_without_run(Err(failure))));
         }
         self.accepted_count += 1;
         let active = ActiveAttempt {

@@ -151,6 +151,8 @@ pub struct Worker {
     accepted_count: u64,
     outbox: Outbox,
     is_draining: bool,
+    /// See [`Worker::with_hard_disk_limit`].
+    input_bytes_max: Option<u64>,
     /// Whether the worker finishes its attempts and takes no others, in order to change its parent.
     is_changing_parent: bool,
     is_stalled: bool,
@@ -206,6 +208,7 @@ impl Worker {
             accepted_count: 0,
             outbox: Outbox::default(),
             is_draining: false,
+            input_bytes_max: None,
             is_changing_parent: false,
             is_stalled: false,
             returned_in_stall: BTreeSet::new(),
@@ -279,6 +282,14 @@ impl Worker {
     #[must_use]
     pub fn in_batch_job(mut self) -> Self {
         self.holds.is_in_job = true;
+        self
+    }
+
+    /// Makes a task fail at once if its inputs exceed `bytes`. This is for a worker that would be
+    /// killed before its disk is full.
+    #[must_use]
+    pub fn with_hard_disk_limit(mut self, bytes: Option<u64>) -> Self {
+        self.input_bytes_max = bytes;
         self
     }
 

@@ -429,6 +429,7 @@ fn new_worker(
         .with_topology(options.topology.clone())
         .with_search_paths(hash_search_paths())
         .with_activity(crate::host::job_number().as_deref())
+        .with_hard_disk_limit(options.limits_all_tasks.then_some(options.shape.disk_bytes))
         .with_unoffered_cores(options.unoffered_cores)
         .with_protection(options.protection.as_ref().map(|settings| settings.access.protection));
     if is_in_batch_job() { worker.in_batch_job() } else { worker }

@@ -32,6 +32,22 @@ fn inputs_are_staged_once_and_before_an_execution_starts() {
 }
 
 #[test]
+fn inputs_above_a_hard_disk_limit_are_not_fetched() {
+    let (harness, link) = Harness::linked();
+    let mut harness = harness.configure(|worker| worker.with_hard_disk_limit(Some(1)));
+
+    harness.assign(link, &template(1, &[1, 2]), &[first(1)]);
+    harness.tick();
+
+    let (finished, _) = summarize_reports(&harness.take_frames(link));
+    assert!(
+        matches!(finished[..], [(_, Err(Failure::Exhausted { limit: 1, .. }))]),
+        "{finished:?}"
+    );
+    assert_eq!(harness.fetches, []);
+}
+
+#[test]
 fn as_many_run_as_fit_and_the_rest_wait_in_order() {
     let (mut harness, link) = Harness::linked();
     let tasks: Vec<_> = (1..=6).map(first).collect();
