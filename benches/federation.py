@@ -17,7 +17,10 @@ class Federation:
         self.processes: list[subprocess.Popen[str]] = []
 
     def start(self, *words: str, stdout: int = subprocess.DEVNULL) -> subprocess.Popen[str]:
-        line = [self.program, *words]
+        return self.spawn(self.program, *words, stdout=stdout)
+
+    def spawn(self, *line: str, stdout: int = subprocess.DEVNULL) -> subprocess.Popen[str]:
+        """Starts any program, which `stop` kills with the other processes."""
         self.processes.append(subprocess.Popen(line, env=self.env, cwd=self.home, stdout=stdout, stderr=subprocess.DEVNULL, text=True))
         return self.processes[-1]
 

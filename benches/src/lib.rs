@@ -1,7 +1,7 @@
 //! Shared helpers for the microbenchmarks. Each benchmark measures one part of Muster and prints a
 //! small table.
 //!
-//! The benchmarks locate the bottleneck after `muster bench dispatch` or `cargo xtask compare` has
+//! The benchmarks locate the bottleneck after `muster bench dispatch` or `benches/compare.py` has
 //! measured the whole system. Run one with `cargo bench -p muster-benches --bench sched` (or
 //! `journal`, `codec`). No test depends on them.
 

@@ -1,9 +1,9 @@
 //! The smallest possible task: a static program without a C library that exits with status 0.
 //!
 //! An ordinary `true` spends most of its time in the C library's start-up code, which hides the
-//! overhead of the system that runs it. `cargo xtask compare` therefore runs this program too. It
-//! is not a workspace member, because `cargo test` cannot build a program without `main` and the
-//! standard library. `compare` builds it with only rustc and a linker:
+//! overhead of the system that runs it. To see that overhead, pass this program to
+//! `benches/compare.py --program`. It is not a workspace member, because `cargo test` cannot build
+//! a program without `main` and the standard library. Build it with only rustc and a linker:
 //!
 //! ```text
 //! rustc --edition 2024 -C opt-level=z -C panic=abort -C relocation-model=static \

@@ -1,7 +1,7 @@
 """What the Python packages take, beside ``muster bench dispatch`` and beside others that run Python functions.
 
-Run by ``cargo xtask compare --python``. Each system runs once in each round; medians are printed, and what is not
-installed is left out.
+Install ``crates/python`` and ``crates/python/compat`` first, and set ``MUSTER_BIN`` to a release build of ``muster``.
+Each system runs once in each round, and medians are printed. Dask (``distributed``) and Parsl are skipped unless installed.
 """
 
 from __future__ import annotations

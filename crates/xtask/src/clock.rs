@@ -1,5 +1,4 @@
-//! A stopwatch for timing build steps and benchmarks. No other module in this package reads a
-//! clock.
+//! A stopwatch for timing build steps. No other module in this package reads a clock.
 
 use std::time::{Duration, Instant};
 

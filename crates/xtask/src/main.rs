@@ -8,7 +8,6 @@ use std::process::ExitCode;
 
 mod cargo;
 mod clock;
-mod compare;
 mod compat;
 mod costs;
 mod failures;
@@ -46,10 +45,7 @@ usage: cargo xtask test            the quick tests, unoptimised
        cargo xtask soak objects    200 tasks read and write an object store, while processes are killed
        cargo xtask soak campuses   a federation grows on separate networks, and its hosts fail; as root
        cargo xtask soak campaign [--seed N]   45 unattended minutes on three sites; as root
-       cargo xtask soak folding    Folding@Work on Slurm and HTCondor, with faults; as root
-       cargo xtask compare [--tasks N] [--workers N]
-       cargo xtask compare --python [--tasks N] [--calls N] [--rounds N]
-       cargo xtask compare --files [--tasks N] [--shared-mib N] [--own-kib N] [--sites N] [--workers N]";
+       cargo xtask soak folding    Folding@Work on Slurm and HTCondor, with faults; as root";
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -73,7 +69,6 @@ fn main() -> ExitCode {
         ["soak", "campaign", options @ ..] => soak::run_campaign(options),
         ["soak", "folding"] => soak::run_folding(),
         ["soak", options @ ..] => soak::run(options),
-        ["compare", options @ ..] => compare::run(options),
         ["fuzz", args @ ..] => fuzz::run(args),
         ["release" | "package", processors @ ..] => python::release(processors),
         _ => {

@@ -7,10 +7,9 @@ mod environment;
 mod requirements;
 mod suites;
 
-use std::path::Path;
 use std::process::{Command, ExitCode};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 
 pub use self::environment::Environment;
 use self::suites::Suite;
@@ -160,25 +159,4 @@ pub fn release(architectures: &[&str]) -> Result<ExitCode> {
     cargo::remove_package_variables(&mut command);
     let status = command.status().context("python3 cannot be started")?;
     Ok(exit_code(status))
-}
-
-/// Benchmarks the Python packages against Dask and Parsl, skipping either if it cannot be
-/// installed. pip builds the extension as it would for a user.
-pub fn compare(muster: &Path, options: &[&str]) -> Result<bool> {
-    let environment = Environment::open("compare")?;
-    let install_status =
-        environment.pip_install().args(PACKAGES).env("MUSTER_BIN", muster).status()?;
-    if !install_status.success() {
-        bail!("the Python packages cannot be installed");
-    }
-    for package in ["distributed", "parsl"] {
-        let install_result = environment.pip_install().arg(package).status()?;
-        if !install_result.success() {
-            eprintln!("{package} cannot be installed, and is left out.");
-        }
-    }
-    let script = cargo::root().join(PACKAGES[0]).join("bench/compare.py");
-    let status =
-        environment.python().arg(script).args(options).env("MUSTER_BIN", muster).status()?;
-    Ok(status.success())
 }
