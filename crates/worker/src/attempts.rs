@@ -127,7 +127,8 @@ impl Worker {
             && measured > limit
         {
             let failure = Failure::Exhausted { resource: Resource::Disk, measured, limit };
-            return self.report(attempt, AttemptEnd::Ran(self.result_without_run(Err(failure))));
+            return self
+                .report(attempt, AttemptEnd::Ran(self.result_without_execution(Err(failure))));
         }
         self.accepted_count += 1;
         let active = ActiveAttempt {

@@ -18,7 +18,7 @@ fn a_host_without_the_program_fails_no_task_and_is_named() {
     let attempts_per_worker = run_all(&mut harness, 200, &hosts);
 
     assert_eq!(count_done(&harness), 200);
-    assert!(attempts_per_worker[0] < 10, "{runs_per_worker:?}");
+    assert!(attempts_per_worker[0] < 10, "{attempts_per_worker:?}");
     let notes = notes_of(&mut harness);
     assert!(notes.contains("fails on bad"), "{notes}");
 }
@@ -31,7 +31,7 @@ fn tasks_move_away_from_a_host_where_they_fail_immediately() {
     let attempts_per_worker = run_all(&mut harness, 200, &hosts);
 
     assert_eq!(count_done(&harness), 200);
-    assert!(attempts_per_worker[0] < 15, "{runs_per_worker:?}");
+    assert!(attempts_per_worker[0] < 15, "{attempts_per_worker:?}");
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn a_submit_that_fails_everywhere_ends_with_few_extra_attempts_and_blames_no_hos
         // failed there too.
         assert!(
             attempts_per_worker.iter().sum::<usize>() < 280,
-            "{failure:?}: {runs_per_worker:?}"
+            "{failure:?}: {attempts_per_worker:?}"
         );
         assert_eq!(notes_of(&mut harness), "");
     }
