@@ -229,7 +229,7 @@ def check_troubles():
             ("unreachable", f"{IMAGES} --address 10.78.0.254", "cannot reach the foreman"),
         ]
         for name, options, expected in troubles:
-            with recorded(user, name, 'Error"', "ErrImagePull"):
+            with recorded(user, name, '"reason":"Error"', "StartError", "ErrImagePull"):
                 printed = user.run(f"muster pool add kubernetes {options}", 1)
             assert expected in printed, printed
         server.shutdown()
