@@ -196,6 +196,27 @@ def check_kubeconfig_is_kept():
             user.env["KUBECONFIG"] = str(user.config)
 
 
+def check_bad_changes_keep_the_pool():
+    with project(f"--pool kubernetes {IMAGES}") as user:
+        user.run("muster submit 'sleep 20; echo $MUSTER_ATTEMPT'")
+        pod = user.running_pod()["metadata"]["name"]
+        assert "cannot be pulled" in user.run("muster up p --image localhost:5000/missing:1", 1)
+        expired = shutil.copy(user.config, user.home / "expired")
+        user.run(f"kubectl --kubeconfig {expired} config set-credentials user --token=expired")
+        assert "You must be logged in" in user.run(f"env KUBECONFIG={expired} {PROGRAM} up p", 1)
+
+        assert "unchanged" in user.run("muster up p")
+        assert pod in user.run("kubectl get pods")
+
+        # A `down` that cannot log in must not block the next `up`, which can.
+        valid = shutil.copy(user.config, user.home / "valid")
+        shutil.copy(expired, user.config)
+        user.run(f"timeout 8 {PROGRAM} down p", 124)
+        user.env["KUBECONFIG"] = str(valid)
+        user.run("muster up p")
+        user.run("muster wait last")
+
+
 def check_killed_for_memory():
     """Files in memory belong to no process, so the kernel kills the worker."""
     mount = {"name": "worker", "volumeMounts": [{"name": "ram", "mountPath": "/ram"}]}

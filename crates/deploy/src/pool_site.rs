@@ -127,16 +127,7 @@ pub fn confirm_new_pool(
     dir: &PoolDir,
     definition: &Definition,
 ) -> Result<(), CommandError> {
-    // Only a Kubernetes pool has test runs. Their pods need the foreman.
-    let parent = site.parent()?;
-    if !matches!(definition.system, BatchSystem::Kubernetes(_)) || !site.has_running_foreman() {
-        return Ok(());
-    }
-    let waiting = Waiting::for_event("a test pod to start, for up to a minute");
-    let (excluded, unfinished) = Default::default();
-    let result = test_run(&Submitter { parent: &parent, dir, definition, excluded, unfinished })?;
-    drop(waiting);
-    match result {
+    match try_pool(site, dir, definition)? {
         TestRun::Passed => {}
         TestRun::Undecided(reason) => notify(&Notice::PoolUntested { reason }),
         TestRun::Failed(reason) => {
@@ -145,6 +136,22 @@ pub fn confirm_new_pool(
         }
     }
     Ok(())
+}
+
+/// Makes a test run of `definition`, which need not be the pool that is saved in `dir`.
+pub fn try_pool(
+    site: &Site,
+    dir: &PoolDir,
+    definition: &Definition,
+) -> Result<TestRun, CommandError> {
+    // Only a Kubernetes pool has test runs. Their pods need the foreman.
+    let parent = site.parent()?;
+    if !matches!(definition.system, BatchSystem::Kubernetes(_)) || !site.has_running_foreman() {
+        return Ok(TestRun::Passed);
+    }
+    let _waiting = Waiting::for_event("a test pod to start, for up to a minute");
+    let (excluded, unfinished) = Default::default();
+    test_run(&Submitter { parent: &parent, dir, definition, excluded, unfinished })
 }
 
 /// Warns if workers on other hosts would be given a loopback address for the foreman.

@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use muster_node::pools::PoolDir;
+use muster_node::pools::{PoolDir, TestRun};
 use muster_pool::{BatchSystem, Definition, Desired};
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
@@ -11,7 +11,9 @@ use muster_proto::text::shell::quote_line;
 use muster_transport::clock::Clock;
 
 use crate::notice::{Notice, notify};
-use crate::pool_site::{POLL_INTERVAL, Site, confirm_new_pool, wait_for_removal};
+use crate::pool_site::{
+    POLL_INTERVAL, PoolError, Site, confirm_new_pool, try_pool, wait_for_removal,
+};
 use crate::step::{PoolChangeKind, Step};
 use crate::waiting::Waiting;
 
@@ -57,8 +59,7 @@ impl PoolChange {
         };
         match self.kind {
             PoolChangeKind::New => {
-                set_state_of_existing(Desired::Removed)?;
-                wait_for_removal(site, dir)?;
+                self.remove_existing(site, dir)?;
             }
             // Pausing the pool cancels its queued jobs, which still have the old options.
             PoolChangeKind::Jobs => {
@@ -72,12 +73,46 @@ impl PoolChange {
         // checked that the batch system accepts them.
         dir.mark_trial_passed();
         if self.kind == PoolChangeKind::New {
-            confirm_new_pool(site, dir, &self.target)?;
+            confirm_new_pool(site, dir, &self.target).or_else(|error| {
+                // Without its earlier pool, the next `muster up` might choose a local pool.
+                let earlier = self.existing.iter().find(|pool| pool.desired != Desired::Removed);
+                earlier
+                    .filter(|_| !dir.exists())
+                    .map(|pool| dir.save_definition(pool))
+                    .transpose()?;
+                Err(error)
+            })?;
         }
         let description = describe(&self.target);
         let before = self.existing.as_ref().map(describe);
         let before = before.filter(|before| *before != description);
         Ok(vec![Step::Pool { change: self.kind, description, before }])
+    }
+
+    /// Removes the existing pool, unless a test run shows that its replacement would not work.
+    fn remove_existing(&self, site: &Site, dir: &PoolDir) -> Result<(), CommandError> {
+        let Some(mut existing) = self.existing.clone() else {
+            return wait_for_removal(site, dir);
+        };
+        let is_program_available =
+            existing.system.fetches_from_foreman() || !self.target.system.fetches_from_foreman();
+        if is_program_available
+            && existing.desired != Desired::Removed
+            && let TestRun::Failed(reason) = try_pool(site, dir, &self.target)?
+        {
+            return Err(PoolError::CannotStart(reason).into());
+        }
+        // The old login may have expired, whereas the new one has just been checked.
+        if let [BatchSystem::Kubernetes(old), BatchSystem::Kubernetes(new)] =
+            [&existing.system, &self.target.system]
+            && existing.desired == Desired::Removed
+            && old.context == new.context
+        {
+            existing.environment.clone_from(&self.target.environment);
+            existing.options.clone_from(&self.target.options);
+        }
+        dir.save_definition(&Definition { desired: Desired::Removed, ..existing })?;
+        wait_for_removal(site, dir)
     }
 }
 
@@ -98,7 +133,10 @@ fn classify_change(existing: &Definition, target: &Definition) -> PoolChangeKind
         queue_time_ms: target.queue_time_ms,
         ..normalized.clone()
     };
-    if normalized == *target && existing.desired == Desired::Running {
+    if existing.environment.get("KUBECONFIG") != target.environment.get("KUBECONFIG") {
+        // Another file may mean another cluster, so it must be checked.
+        PoolChangeKind::Jobs
+    } else if normalized == *target && existing.desired == Desired::Running {
         PoolChangeKind::Same
     } else if with_new_limits == *target {
         PoolChangeKind::Limits
