@@ -2,10 +2,10 @@
 //! inside it.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Seek};
+use std::io::{self, Read, Seek, Write as _};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Sender};
 use std::thread;
 use std::time::Duration;
@@ -45,6 +45,26 @@ struct RunningJob {
     sandbox: Option<TempDir>,
     started_at: Time,
 }
+
+/// A job whose process exists, but runs its command only after [`HeldJob::release`]. The caller
+/// first logs the process ID, so that the next run can kill the job if this run is killed.
+#[derive(Debug)]
+pub struct HeldJob {
+    pub process: u32,
+    input: Option<ChildStdin>,
+}
+
+impl HeldJob {
+    pub fn release(self) {
+        // The shell has already exited if the command has a syntax error.
+        if let Some(mut input) = self.input {
+            input.write_all(b"\n").ok();
+        }
+    }
+}
+
+/// Has no newline, so that the shell's messages keep their line numbers.
+const AWAIT_RELEASE: &str = "read -r _ || exit; exec < /dev/null; ";
 
 impl LocalJobs {
     /// Creates `slots` slots. Job completions are sent to `events`.
@@ -86,16 +106,16 @@ impl LocalJobs {
         self.running() < self.slots.len()
     }
 
-    /// Starts a job in a free slot. Returns its process ID.
+    /// Starts a job's process in a free slot.
     ///
     /// # Errors
     /// Fails if the process cannot be started.
-    pub fn start(&mut self, job: WorkflowJob) -> io::Result<u32> {
+    pub fn start(&mut self, job: WorkflowJob) -> io::Result<HeldJob> {
         let slot = self.slots.iter_mut().find(|slot| slot.running.is_none());
         let slot = slot.ok_or_else(|| io::Error::other("all slots are taken"))?;
         let sandbox = job.needs_local_sandbox.then(|| create_sandbox(&job)).transpose()?;
         let mut command = Command::new("/bin/sh");
-        let text = os_text::decode(&job.command);
+        let text = [AWAIT_RELEASE.as_bytes(), &os_text::decode(&job.command)].concat();
         command.arg("-c").arg(as_os(&text));
         let variables = job.environment.iter();
         command
@@ -105,17 +125,18 @@ impl LocalJobs {
         }
         command
             .process_group(0)
-            .stdin(Stdio::null())
+            .stdin(Stdio::piped())
             .stdout(slot.stdout.try_clone()?)
             .stderr(slot.stderr.try_clone()?);
-        let child = command.spawn()?;
+        let mut child = command.spawn()?;
+        let input = child.stdin.take();
         let process = child.id();
         slot.running = Pid::from_raw(process as i32).map(|pid| (job.number, pid));
         let started_at = self.clock.now();
         let started = RunningJob { child, job, sandbox, started_at };
         // Sending cannot fail, because the receiving thread outlives the slot.
         slot.job_sender.send(started).ok();
-        Ok(process)
+        Ok(HeldJob { process, input })
     }
 
     /// Frees the slot of a job that has ended.
@@ -307,3 +328,27 @@ fn read_and_truncate(file: &mut File) -> io::Result<Vec<u8>> {
 
 /// The polling interval for a process with a time limit.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_runs_only_after_its_release() {
+        for is_released in [false, true] {
+            let (sender, events) = mpsc::channel();
+            let mut jobs = LocalJobs::new(1, &sender).unwrap();
+            let job = WorkflowJob { command: "cat; echo ran".to_owned(), ..WorkflowJob::default() };
+
+            let held = jobs.start(job).unwrap();
+            if is_released {
+                held.release()
+            } else {
+                drop(held)
+            }
+
+            let Ok(WorkflowJobEvent::Ended(end)) = events.recv() else { panic!("no end") };
+            assert_eq!(&end.stdout[..], if is_released { &b"ran\n"[..] } else { b"" });
+        }
+    }
+}

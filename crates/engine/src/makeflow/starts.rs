@@ -73,9 +73,10 @@ impl<'a> Engine<'a> {
         let unwrapped_command = std::mem::replace(&mut job.command, command);
         // The job's ID in the log: the PID of a local job, or else the rule's number counted from
         // 1.
+        let mut held = None;
         let job_id = if is_local {
             self.load.add(&self.makeflow.resources(rule));
-            u64::from(self.local_jobs.start(job).map_err(SystemError)?)
+            u64::from(held.insert(self.local_jobs.start(job).map_err(SystemError)?).process)
         } else {
             if let Some(master_queue) = &mut self.master_queue {
                 let inputs = master_queue.submit(&job)?;
@@ -92,7 +93,11 @@ impl<'a> Engine<'a> {
         };
         self.running.insert(number, running);
         let counts = self.counts();
-        Ok(self.log.add(number, RuleState::Running, job_id, counts, "")?)
+        self.log.add(number, RuleState::Running, job_id, counts, "")?;
+        if let Some(job) = held {
+            job.release();
+        }
+        Ok(())
     }
 
     /// Records the current state of a rule's inputs, and where the rule will run.
