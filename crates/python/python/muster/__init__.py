@@ -53,7 +53,7 @@ __all__ = [
     "to_pandas",
     "track",
 ]
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 #: Names that are imported lazily, because importing them would double the package's import time.
 _LATER = {

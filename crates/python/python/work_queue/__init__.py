@@ -34,7 +34,7 @@ from ._refusals import Unsupported, tell  # noqa: F401 - programs may have used 
 from ._stats import Stats
 from ._task import RemoteTask, Resources, Task, compat
 
-__version__ = "7.11.0+muster.0.6.0"
+__version__ = "7.11.0+muster.0.7.0"
 
 #: A temporary directory for the script's files, which is removed when the script exits.
 staging_directory: str = ""
