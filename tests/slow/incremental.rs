@@ -200,14 +200,39 @@ fn user_files_in_an_output_directory_are_kept() {
 
 #[test]
 fn rule_may_create_its_own_output_directory() {
-    let fixture = Fixture::new();
-    fixture.write("step", "mkdir out && cp in out/a\n");
-    fixture.write("Makeflow", "out/a: in\n\tsh step\n");
-    for text in ["one", "three"] {
-        fixture.write("in", text);
-        fixture.run("makeflow", LONG).ended_with(0);
-        assert_eq!(fixture.read("out/a"), text);
+    for options in ["", "--sandbox"] {
+        let fixture = Fixture::new();
+        // The script fails in silence, so only the files show what went wrong.
+        fixture.write("step", "mkdir out 2> /dev/null && cp in out/a\n");
+        fixture.write("Makeflow", "out/a: in step\n\tsh step\n");
+        for text in ["one", "three"] {
+            fixture.write("in", text);
+            fixture.run(&format!("makeflow {options}"), LONG).ended_with(0);
+            assert_eq!(fixture.read("out/a"), text);
+        }
     }
+}
+
+#[test]
+fn failure_that_the_output_directory_cannot_explain_is_not_retried() {
+    for command in ["echo File exists | tee out/a >&2; false", "kill -9 $$"] {
+        let fixture = Fixture::new();
+        fixture.write("step", format!("echo >> runs; {command}\n"));
+        fixture.write("Makeflow", "out/a:\n\texec sh step\n");
+        fixture.run("makeflow", LONG).ended_with(1);
+        assert_eq!(fixture.read("runs"), "\n", "{command}");
+    }
+}
+
+#[test]
+fn failed_rule_leaves_the_directory_to_a_running_rule() {
+    let fixture = Fixture::new();
+    let rules = "out/a:\n\tuntil [ -e began ]; do sleep 0.05; done; false\n\
+                 out/b:\n\ttouch began; until [ -e makeflow.failed.0 ]; do sleep 0.05; done; \
+                 touch out/b\n";
+    fixture.write("Makeflow", rules);
+    fixture.run("makeflow -j 2", LONG).ended_with(1);
+    assert_eq!(fixture.read("out/b"), "");
 }
 
 #[test]

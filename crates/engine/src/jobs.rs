@@ -130,6 +130,8 @@ pub struct JobEnd {
     /// Why the job failed, or `None` if it succeeded.
     pub failure: Option<String>,
     pub skipped: Option<Skipped>,
+    /// Whether the job's command exited with a nonzero status.
+    pub has_error_status: bool,
     /// Whether the job failed because its outputs are too many or too large.
     pub has_too_much_output: bool,
     /// Whether the job failed because an input was unavailable.

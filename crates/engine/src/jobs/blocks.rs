@@ -172,6 +172,7 @@ fn compute_blocks(
             compute(processes)
         };
         let end = JobEnd {
+            has_error_status: false,
             has_too_much_output: false,
             lacks_input: false,
             lacks_output: false,

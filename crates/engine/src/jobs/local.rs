@@ -199,6 +199,8 @@ fn wait(mut running: RunningJob, clock: &Clock, streams: &mut [File; 2]) -> JobE
     };
     let wall = clock.now().since(running.started_at);
     let missing_output_message = collect_outputs(&running);
+    let has_error_status =
+        matches!(&status, Ok(Some(status)) if status.code().is_some_and(|code| code != 0));
     let failure = match status {
         Ok(Some(status)) if status.success() => describe_full_disk().or(missing_output_message),
         Ok(Some(status)) => Some(describe_exit(status)),
@@ -211,6 +213,7 @@ fn wait(mut running: RunningJob, clock: &Clock, streams: &mut [File; 2]) -> JobE
     let [stdout, stderr] =
         streams.each_mut().map(|file| read_and_truncate(file).unwrap_or_default());
     JobEnd {
+        has_error_status,
         has_too_much_output: false,
         lacks_input: false,
         lacks_output: false,

@@ -491,6 +491,7 @@ fn to_job_end(ended: EndedTask) -> JobEnd {
             Some(TaskError::ResultTaken) => Some(Skipped::Delivered),
             _ => None,
         },
+        has_error_status: matches!(ended.failure(), Some(Failure::Exit(_))),
         has_too_much_output: ended.failure() == Some(&Failure::TooMuchOutput),
         lacks_input: !has_lost_output
             && matches!(

@@ -14,6 +14,7 @@ use std::fs;
 use muster_frontend::FileError;
 use muster_history::paths::local_path;
 use muster_proto::diagnostic::CommandError;
+use muster_workflow::makeflow::directories::directories_above;
 use muster_workflow::makeflow::log::{RuleStamp, RuleState, fingerprint};
 use muster_workflow::makeflow::up_to_date::stamp_of_outputs;
 
@@ -56,7 +57,16 @@ impl Engine<'_> {
             self.skip(number, Skipped::Dependency);
             return self.log_change(number, RuleState::Waiting);
         }
-        if end.failure.is_some() && self.has_misjudged_directories(number, &running, &end) {
+        if end.has_error_status && self.undo_directory_guess(number, &running) {
+            self.reporter.message(&format!(
+                "{} failed without writing an output; retrying once, in case it {}",
+                self.describe(number),
+                if running.dirs_left_to_rule.is_empty() {
+                    "creates its output directory itself"
+                } else {
+                    "expects its output directory to exist"
+                }
+            ));
             self.mkdir_retried.insert(number);
             self.schedule.retry(number);
             return self.log_change(number, RuleState::Waiting);
@@ -136,35 +146,31 @@ impl Engine<'_> {
         Ok(self.log.add(number, state, 0, self.counts(), "")?)
     }
 
-    /// Returns whether a rule failed because Muster guessed wrongly who creates the rule's output
+    /// Returns whether a rule may have failed because Muster guessed wrongly who creates its output
     /// directories. The caller then retries the rule once with the opposite guess.
     ///
-    /// In one case Muster created a directory, so the rule's own `mkdir` failed; the directory is
-    /// then removed here. In the other case Muster expected the rule to create a directory, and the
-    /// rule did not.
-    fn has_misjudged_directories(
-        &self,
-        number: u32,
-        running: &RunningRule<'_>,
-        end: &JobEnd,
-    ) -> bool {
-        let stderr = String::from_utf8_lossy(&end.stderr);
-        let stderr_contains = |texts: [&str; 2]| texts.iter().any(|text| stderr.contains(text));
-        if self.mkdir_retried.contains(&number) || self.has_project() && !self.is_local(number) {
+    /// Either the directories that Muster created are still empty, so the rule's own `mkdir` may
+    /// have failed; they are then removed here. Or a directory that was left to the rule is still
+    /// missing.
+    fn undo_directory_guess(&self, number: u32, running: &RunningRule<'_>) -> bool {
+        let exists = |name: &str| local_path(name).exists();
+        if self.mkdir_retried.contains(&number)
+            || self.has_project() && !self.is_local(number)
+            || running.created_dirs.is_empty() && running.dirs_left_to_rule.is_empty()
+        {
             false
+        } else if running.has_sandbox {
+            let mut outputs = self.outputs.names(number);
+            !outputs.any(|name| directories_above(name).next().is_some() && exists(name))
         } else if running.dirs_left_to_rule.is_empty() {
-            let try_remove = |directory: &&str| {
-                running.has_sandbox || fs::remove_dir(local_path(directory)).is_ok()
-            };
-            !running.created_dirs.is_empty()
-                && stderr_contains(["File exists", "already exists"])
-                && running.created_dirs.iter().rev().all(try_remove)
+            let mut other_outputs = self.running.keys().flat_map(|rule| self.outputs.names(*rule));
+            let is_shared = other_outputs.any(|name| {
+                directories_above(name).any(|directory| running.created_dirs.contains(&directory))
+            });
+            let try_remove = |directory: &&str| fs::remove_dir(local_path(directory)).is_ok();
+            !is_shared && running.created_dirs.iter().rev().all(try_remove)
         } else {
-            stderr_contains(["No such file", "nonexistent"])
-                && running
-                    .dirs_left_to_rule
-                    .iter()
-                    .any(|directory| running.has_sandbox || !local_path(directory).exists())
+            !running.dirs_left_to_rule.iter().all(|directory| exists(directory))
         }
     }
 

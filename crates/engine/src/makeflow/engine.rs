@@ -68,8 +68,8 @@ pub struct Engine<'a> {
     pub task_keys: BTreeMap<u32, String>,
     /// The running rules, by rule number.
     pub running: BTreeMap<u32, RunningRule<'a>>,
-    /// The rules that were retried because Muster guessed wrongly whether they create their own
-    /// output directories.
+    /// The rules that were retried because Muster may have guessed wrongly whether they create
+    /// their own output directories.
     pub mkdir_retried: BTreeSet<u32>,
     /// Tracks the intermediate files that stay at workers' sites instead of being downloaded.
     pub site_files: &'a mut SiteFiles,
