@@ -11,8 +11,7 @@
 //!
 //! # Terms
 //!
-//! - A *federation* is the hosts that trust one signing key. Its *catalog* is the directory of
-//!   projects and sites. A *join token* is an invitation with which another host joins.
+//! - A *join token* is an invitation with which another host joins a federation.
 //! - A *service* is a daemon that systemd or cron keeps running.
 //! - The *agent* is the `muster` process that commands such as `muster site add` start over ssh on
 //!   a site's login node.

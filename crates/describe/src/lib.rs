@@ -8,8 +8,7 @@
 //! `gzip {} ::: a b c` has three *rows* of arguments, and each row becomes a task. A task's *number*
 //! counts from 1 and never changes. Its *position* counts from 0: if only `c` is selected, its task
 //! has number 3 and position 0. A task runs in a *sandbox*, a fresh directory with copies of its
-//! inputs, or else *in place*, in the user's own directory. Its *predecessors* are the tasks that it
-//! depends on, and its *successors* depend on it.
+//! inputs, or else *in place*, in the user's own directory.
 //!
 //! In `gzip {} ::: a b c`, the list after `:::` is a *source* of arguments, and the *placeholder*
 //! `{}` stands for each task's argument. A *step* is one command in a chain of dependent commands.

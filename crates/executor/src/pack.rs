@@ -1,5 +1,5 @@
-//! Builds the *pack*: one archive with all outputs of a task that are not returned as separate
-//! files. These are symbolic links, directories, and regular files when there are too many of them.
+//! Builds a task's pack, which has its symbolic links and directories, and its regular files when
+//! there are too many of them.
 
 use std::io::{self, BufWriter, Read};
 use std::os::fd::{AsFd, BorrowedFd};

@@ -13,8 +13,6 @@
 //!
 //! # Terms
 //!
-//! - A *federation* is the hosts that trust one signing key. Its *catalog* is the directory of
-//!   projects and sites.
 //! - A resumed run *keeps* a task if it uses the task's earlier outcome, and *adopts* an unfinished
 //!   task if it waits for that task instead of submitting it again.
 //! - A *direct output* is a file that a local worker leaves in the command's temporary directory

@@ -3,8 +3,6 @@
 //! Both ask the master through a [`ProjectFollower`], and only while someone is viewing them. The
 //! pages, figures and metrics that they show are computed by `muster_report::live`, without IO.
 //!
-//! The *catalog* is the replicated directory of projects and sites.
-//!
 //! # Where to change what
 //!
 //! - The contents of web pages: `crates/report/src/live/`.

@@ -6,9 +6,8 @@
 //!
 //! # Terms
 //!
-//! - A *federation* is the hosts that trust one signing key: a master, its foremen and their
-//!   workers. An *embedded* federation or daemon is a temporary one that a command starts for its
-//!   own use, and exits with that command. A *local* run starts its own master.
+//! - An *embedded* federation or daemon is a temporary one that a command starts for its own use,
+//!   and exits with that command. A *local* run starts its own master.
 //! - A *kept* task keeps its earlier result when a run is resumed, instead of running again.
 //! - *Manager* is Work Queue's term for a master.
 //! - In `muster sand`, a *read* is a short DNA sequence, and a *k-mer* is a sequence of k bases.

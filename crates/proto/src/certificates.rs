@@ -1,6 +1,5 @@
-//! Certificate requests and trust lists. A *federation* is the set of processes that share one
-//! certificate authority. Its *trust list* names the trusted authorities and the revoked keys. An
-//! *invitation* is a credential with which a newcomer requests its first certificate.
+//! Certificate requests and trust lists. An *invitation* is a credential with which a newcomer
+//! requests its first certificate.
 //!
 //! A process generates its own key and requests a certificate. The request is forwarded to a
 //! process that can read the authority's key. Each request is signed, so the processes that forward

@@ -12,6 +12,9 @@
 //!
 //! The crates that build on this crate use these terms too.
 //!
+//! - A *federation* is the processes that trust one signing key. Its *trust list* is the signed
+//!   list of trusted authorities and revoked keys. Its *catalog* is the replicated directory of
+//!   projects and sites.
 //! - A *parent* (a master or foreman) gives tasks to its *children* (workers and foremen).
 //! - A *submit* is a group of tasks that were submitted together. A task's *row* is its position in
 //!   the submit. A *template* holds the settings and inputs that tasks share, and a task's *body*

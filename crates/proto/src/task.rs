@@ -186,8 +186,8 @@ pub struct TaskBody {
     pub inputs: ThinVec<InputFile>,
     /// Outputs beyond the template's.
     pub outputs: ThinVec<OutputFile>,
-    /// The tasks that this task waits for, its *predecessors*. In a task that is leased ahead to a
-    /// foreman, each entry is a single task that must succeed at the foreman's site.
+    /// The task's predecessors. In a task that is leased ahead to a foreman, each entry is a
+    /// single task that must succeed at the foreman's site.
     pub dependencies: ThinVec<Dependency>,
     /// Overrides the template's software.
     pub software: Option<Box<InputFile>>,

@@ -7,16 +7,14 @@
 //!
 //! # Terms
 //!
-//! - A *federation* is a set of processes that trust each other. Its *authority* holds the key that
-//!   signs all their certificates, and a *rotation* replaces that key.
+//! - A federation's *authority* holds the key that signs all its certificates, and a *rotation*
+//!   replaces that key.
 //! - A federation's *members* are the hosts (*joined hosts*) and people that have joined by
 //!   invitation. An *applicant* uses a self-signed certificate to request a real certificate.
-//! - The *trust list* is the signed list of trusted authorities and revoked keys.
 //! - A *link* is an established connection. A *bulk* connection carries files, and a *parallel*
 //!   connection is an additional bulk connection on a fast path.
-//! - The *catalog* is the replicated directory through which sites and users find masters. Its
-//!   replicas are also called its *members*. Its *primary record* says which master is a project's
-//!   primary, and which standby is in sync.
+//! - The catalog's replicas are also called its *members*. Its *primary record* says which master is
+//!   a project's primary, and which standby is in sync.
 //!
 //! # Where to change what
 //!

@@ -6,7 +6,7 @@
 //! 2. `add_input` counts the arriving inputs, and `finish_staging` lets the attempt wait for
 //!    resources.
 //! 3. `start_executions` gives it a slot, or queues it behind a short attempt in a busy slot.
-//!    `send_to_runner` hands it to the task runner as a new *execution*.
+//!    `send_to_runner` hands it to the task runner as a new execution.
 //! 4. `finish_execution` frees the slot, and `finish_attempt` reports the result. Between the two,
 //!    the `held_results` module may hold the result back.
 //!

@@ -1,7 +1,7 @@
 //! The remote side of `muster site remove`.
 //!
 //! The site is first drained by writing a `StopOrder`, a file that its foreman polls. The foreman
-//! stops starting tasks, and empties its *spool*, the store of results that it has yet to deliver.
+//! stops starting tasks, and delivers the results that it still has.
 //!
 //! Then the site's services and keys are removed. Besides the foreman and its worker pools, a site
 //! may run standby masters and a replica of the catalog.

@@ -3,7 +3,7 @@
 //!
 //! Attempts coordinate through the marker. The supervisor process that runs an attempt keeps a
 //! locked heartbeat file there, and rewrites it every 10 seconds. To claim a task, the supervisor
-//! hard-links its heartbeat file under the task's name. This link is the *claim*.
+//! hard-links its heartbeat file under the task's name. This link is the claim.
 //!
 //! Suppose that attempt B finds a claim of the earlier attempt A. B normally waits until the claim
 //! is gone, but replaces it in two cases. If the claim is from the same host and no longer locked,

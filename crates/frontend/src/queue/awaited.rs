@@ -1,6 +1,6 @@
 //! Maps a queue's task numbers to the master's task ids, in order to resolve dependencies.
 //!
-//! The master assigns the task's *id* only on submission. Until then, the range `first..=last` of a
+//! The master assigns the task's id only on submission. Until then, the range `first..=last` of a
 //! [`Dependency`] holds numbers. A dependency on one task whose id is already known is written with
 //! `first == 0` and the id in `last`.
 

@@ -1,8 +1,8 @@
 //! The state that the application's threads share with the connection thread.
 //!
-//! 1. The application submits a task, and the queue gives it a *number*.
-//! 2. The master assigns the task an *id*, which the connection thread *registers* here.
-//! 3. The task stays *open* until its outcome arrives.
+//! 1. The application submits a task, and the queue gives it a number.
+//! 2. The master assigns the task an id, which the connection thread *registers* here.
+//! 3. The task stays open until its outcome arrives.
 //! 4. The application *takes* the outcome, processes it, and then *accepts* it.
 //! 5. The connection thread acknowledges the accepted outcome to the master.
 //!

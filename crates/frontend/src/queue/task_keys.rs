@@ -110,7 +110,7 @@ pub(super) fn work_key(task: &PendingTask) -> Option<WorkKey> {
 
 /// Returns a copy of a keyed task's settings with the `submit` field set.
 ///
-/// A *submit* is a group of tasks to which the master applies one concurrency or rate limit. Its
+/// The master applies one concurrency or rate limit to the tasks of a submit. The submit's
 /// id must survive a restart of the application, so that a limit of 4 running tasks also counts the
 /// tasks from before the restart. The id is therefore derived from the category and, for tasks
 /// with a limit, from their options.
