@@ -207,7 +207,7 @@ fn rule_may_create_its_own_output_directory() {
         fixture.write("Makeflow", "out/a: in step\n\tsh step\n");
         for text in ["one", "three"] {
             fixture.write("in", text);
-            fixture.run(&format!("makeflow {options}"), LONG).ended_with(0);
+            fixture.run(format!("makeflow {options}"), LONG).ended_with(0);
             assert_eq!(fixture.read("out/a"), text);
         }
     }
