@@ -2,7 +2,7 @@
 //! deletes the user's own files. The last test checks reruns of `allpairs` and `wavefront`.
 
 use std::fs::{self, File, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::time::{Duration, SystemTime};
 
 use crate::fixture::{Fixture, Running};
@@ -174,6 +174,68 @@ fn a_rule_sees_what_the_user_has_put_into_its_directory() {
         fixture.write("Makeflow", rules);
         assert_eq!(make(&fixture), "mine\n");
     }
+}
+
+#[test]
+fn a_sandbox_gives_the_same_files_as_the_users_directory() {
+    for rule in [
+        "out/a: tpl\n\tcp -r tpl out",
+        "out/a: tpl/a\n\tcp -r tpl out && echo more >> out/a",
+        "out/a: tpl tpl/a\n\tcp -r tpl out && sed -i s/one/two/ out/a",
+        "out/a: tpl\n\tcp -r tpl work && cat work/near work/sub/up > out/a && rm -r work/*",
+        "out/a: tpl\n\tcp -r tpl work && echo more >> work/near && cp work/a out/a",
+        "out/a: HERE/tpl/a\n\tcp HERE/tpl/a out/a",
+    ] {
+        let [plain, sandboxed] = ["makeflow", "makeflow --sandbox"].map(|command| {
+            let fixture = Fixture::new();
+            let work = fixture.work();
+            fixture.write("tpl/a", "one\n");
+            fs::create_dir(work.join("tpl/sub")).unwrap();
+            symlink("a", work.join("tpl/near")).unwrap();
+            symlink("../a", work.join("tpl/sub/up")).unwrap();
+            fixture.write("Makeflow", rule.replace("HERE", work.to_str().unwrap()) + "\n");
+
+            fixture.run(command, LONG).ended_with(0);
+
+            assert_eq!(fixture.read("tpl/a"), "one\n", "{command}: {rule}");
+            assert!(!work.join("out/a").is_symlink(), "{command}: {rule}");
+            assert!(fixture.run(command, LONG).stderr.contains("nothing left to do"), "{rule}");
+            fixture.read("out/a")
+        });
+        assert_eq!(plain, sandboxed, "{rule}");
+    }
+}
+
+#[test]
+fn an_edit_in_a_source_directory_during_its_rule_is_noticed() {
+    for options in ["", "--sandbox"] {
+        let fixture = Fixture::new();
+        let command = format!("makeflow {options}");
+        fixture.write("d/a", "one");
+        // The rule stands in for a user who edits the file after it was read.
+        let edit = format!("printf later > {}/d/a", fixture.work().display());
+        fixture.write("Makeflow", format!("b: d\n\tcat d/a > b; sleep 0.1; {edit}\n"));
+
+        let first = fixture.run(command.as_str(), LONG).ended_with(0);
+        assert!(first.stderr.contains("source directory d changed"), "{first:?}");
+        if options.is_empty() {
+            // The rule may have written the file, so only the warning's advice repeats the rule.
+            set_mtime(&fixture, "d", SystemTime::now());
+        }
+        fixture.run(command.as_str(), LONG).ended_with(0);
+
+        assert_eq!(fixture.read("b"), "later", "{command}");
+    }
+}
+
+#[test]
+fn pythons_cache_in_a_source_directory_is_no_change() {
+    let fixture = Fixture::new();
+    fixture.write("d/a", "one");
+    fixture.write("Makeflow", "b: d\n\tmkdir d/__pycache__; touch d/__pycache__/a b\n");
+    let first = fixture.run("makeflow", LONG).ended_with(0);
+    assert!(!first.stderr.contains("warning"), "{first:?}");
+    assert_up_to_date(&fixture);
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod batch_workers;
 mod blocks;
 mod calls;
 mod local;
+mod local_sandbox;
 mod manager;
 mod signals;
 
@@ -19,7 +20,8 @@ use muster_proto::{Resources, Span, TaskId};
 pub use batch_workers::OPTIONS_RESOURCE;
 pub use blocks::{BlockEvent, Blocks, Compute};
 pub use calls::ChildProcesses;
-pub use local::{HeldJob, LocalJobs, move_path};
+pub use local::{HeldJob, LocalJobs};
+pub use local_sandbox::move_path;
 pub use manager::{MasterQueue, WorkflowMaster, write_port};
 pub use signals::send_interrupts;
 

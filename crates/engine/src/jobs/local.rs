@@ -4,7 +4,6 @@
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, Write as _};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::path::Path;
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Sender};
 use std::thread;
@@ -17,8 +16,8 @@ use muster_proto::text::failure_text::describe_failure;
 use muster_proto::{Time, os_text};
 use muster_transport::clock::Clock;
 use rustix::process::{Pid, Signal, kill_process_group};
-use tempfile::TempDir;
 
+use super::local_sandbox::LocalSandbox;
 use super::{JobEnd, JobSource, WorkflowJob, WorkflowJobEvent};
 
 /// Runs jobs in a fixed number of slots. Each slot has a thread that waits for the slot's process.
@@ -42,7 +41,7 @@ struct Slot {
 struct RunningJob {
     child: Child,
     job: WorkflowJob,
-    sandbox: Option<TempDir>,
+    sandbox: Option<LocalSandbox>,
     started_at: Time,
 }
 
@@ -113,7 +112,7 @@ impl LocalJobs {
     pub fn start(&mut self, job: WorkflowJob) -> io::Result<HeldJob> {
         let slot = self.slots.iter_mut().find(|slot| slot.running.is_none());
         let slot = slot.ok_or_else(|| io::Error::other("all slots are taken"))?;
-        let sandbox = job.needs_local_sandbox.then(|| create_sandbox(&job)).transpose()?;
+        let sandbox = job.needs_local_sandbox.then(|| LocalSandbox::create(&job)).transpose()?;
         let mut command = Command::new("/bin/sh");
         let text = [AWAIT_RELEASE.as_bytes(), &os_text::decode(&job.command)].concat();
         command.arg("-c").arg(as_os(&text));
@@ -159,36 +158,6 @@ impl LocalJobs {
 
 fn as_os(bytes: &[u8]) -> &std::ffi::OsStr {
     std::os::unix::ffi::OsStrExt::from_bytes(bytes)
-}
-
-/// Creates a sandbox that contains the job's inputs.
-fn create_sandbox(job: &WorkflowJob) -> io::Result<TempDir> {
-    let current_dir = std::env::current_dir()?;
-    let sandbox = tempfile::Builder::new().prefix(".makeflow-").tempdir_in(&current_dir)?;
-    for input in &job.inputs {
-        let sandbox_path = sandbox.path().join(&input.sandbox_name);
-        create_parent_dir(&sandbox_path)?;
-        match &input.source {
-            JobSource::Path(path) => {
-                std::os::unix::fs::symlink(current_dir.join(path), sandbox_path)?
-            }
-            JobSource::Bytes(bytes) => fs::write(sandbox_path, bytes)?,
-            JobSource::OutputOf(_) => {
-                return Err(io::Error::other(format!(
-                    "the input {} has not been created yet",
-                    input.sandbox_name
-                )));
-            }
-        }
-    }
-    for output in &job.outputs {
-        create_parent_dir(&sandbox.path().join(&output.sandbox_name))?;
-    }
-    Ok(sandbox)
-}
-
-fn create_parent_dir(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), fs::create_dir_all)
 }
 
 /// Waits for a job's process to exit, and collects its result.
@@ -259,11 +228,7 @@ fn collect_outputs(running: &RunningJob) -> Option<String> {
             continue;
         };
         if let Some(sandbox) = &running.sandbox {
-            let sandbox_path = sandbox.path().join(&output.sandbox_name);
-            let move_result = fs::symlink_metadata(&sandbox_path)
-                .and_then(|_| create_parent_dir(destination))
-                .and_then(|()| merge_path(&sandbox_path, destination));
-            if let Err(error) = move_result {
+            if let Err(error) = sandbox.move_out(&output.sandbox_name, destination) {
                 missing_output_message
                     .get_or_insert(format!("did not make {}: {error}", output.sandbox_name));
             }
@@ -272,38 +237,6 @@ fn collect_outputs(running: &RunningJob) -> Option<String> {
         }
     }
     missing_output_message
-}
-
-/// Moves a file, or merges a directory's contents into the directory `to`, keeping the other files
-/// there.
-fn merge_path(from: &Path, to: &Path) -> io::Result<()> {
-    if !fs::symlink_metadata(from)?.is_dir() || !to.is_dir() {
-        return move_path(from, to);
-    }
-    for entry in fs::read_dir(from)? {
-        let name = entry?.file_name();
-        merge_path(&from.join(&name), &to.join(&name))?;
-    }
-    Ok(())
-}
-
-/// Moves a file or directory, even across file systems.
-///
-/// # Errors
-/// Fails if the path cannot be moved.
-pub fn move_path(from: &Path, to: &Path) -> io::Result<()> {
-    match fs::rename(from, to) {
-        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
-            let status = Command::new("mv")
-                .args(["-f", "-T", "--"])
-                .arg(from)
-                .arg(to)
-                .stdin(Stdio::null())
-                .status()?;
-            status.success().then_some(()).ok_or(error)
-        }
-        result => result,
-    }
 }
 
 pub fn describe_exit(status: ExitStatus) -> String {

@@ -194,11 +194,7 @@ impl Engine<'_> {
             // The rule counts as outdated if an input directory changes after `read_us`. A rule
             // that runs in the user's directory may write into an input directory. Use its end
             // time, so that its own writes do not make it outdated.
-            read_us: if self.is_local(number) || running.is_in_place {
-                now_us()
-            } else {
-                running.read_us
-            },
+            read_us: if running.has_sandbox { running.read_us } else { now_us() },
         };
         let mut lines = stamp.lines(number, fingerprint(self.makeflow, rule));
         lines += &self.record_site_files(number, end);

@@ -164,6 +164,12 @@ impl Engine<'_> {
     fn finish(mut self) -> Result<ExitCode, CommandError> {
         let [waiting, _, complete, failed] = self.schedule.counts();
         self.reporter.clear_progress();
+        for directory in self.files.changed_directories().map(escape_control) {
+            self.reporter.message(&format!(
+                "warning: the source directory {directory} changed while the workflow ran. Unless \
+                 a rule made that change, `touch` the directory and run the workflow again"
+            ));
+        }
         let groups = self.failures.groups();
         let Some(first) = groups.first().map(|group| group.first) else {
             self.log.end("COMPLETED")?;

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use muster_describe::directory_entries;
 use muster_history::paths::local_path;
 use muster_proto::os_text;
+use muster_store::glob::is_tool_directory;
 use muster_workflow::makeflow::Makeflow;
 use muster_workflow::makeflow::directories::plain_name;
 use muster_workflow::makeflow::up_to_date::{DirectoryState, FileState, Files};
@@ -19,7 +20,13 @@ pub struct HostFiles<'a> {
     makeflow: &'a Makeflow,
     log: PathBuf,
     generated: Option<GeneratedFiles<'a>>,
-    directories: BTreeMap<String, DirectoryState>,
+    directories: BTreeMap<String, DirectoryScan>,
+}
+
+struct DirectoryScan {
+    state: DirectoryState,
+    /// The sum of the files' exact hashes, without the directories of git and Python.
+    users_files_hash: u64,
 }
 
 /// The files that the workflow itself writes: rule outputs and the log.
@@ -42,6 +49,16 @@ impl<'a> HostFiles<'a> {
     pub fn new(makeflow: &'a Makeflow, log: &Path) -> HostFiles<'a> {
         HostFiles { makeflow, log: log.to_owned(), generated: None, directories: BTreeMap::new() }
     }
+
+    /// Returns the source directories that have changed since their first scan, if a later run may
+    /// take the change for a rule's own work.
+    pub fn changed_directories(&self) -> impl Iterator<Item = &str> {
+        self.directories.iter().filter_map(|(name, first)| {
+            first.state.changed_us?;
+            let current = scan_directory(name, self.generated.as_ref()?);
+            (current.users_files_hash != first.users_files_hash).then_some(name.as_str())
+        })
+    }
 }
 
 impl Files for HostFiles<'_> {
@@ -61,10 +78,8 @@ impl Files for HostFiles<'_> {
             let inodes = stat.map(|metadata| (metadata.dev(), metadata.ino())).collect();
             GeneratedFiles { names, inodes }
         });
-        *self
-            .directories
-            .entry(directory.to_owned())
-            .or_insert_with(|| directory_state(directory, generated))
+        let scan = self.directories.entry(directory.to_owned());
+        scan.or_insert_with(|| scan_directory(directory, generated)).state
     }
 
     fn entries(&mut self, directory: &str) -> Vec<(String, FileState)> {
@@ -98,8 +113,9 @@ pub fn state_of(stat: &Metadata) -> FileState {
 
 /// Summarises a source directory as hashes and latest change times, ignoring the files that the
 /// workflow generates. Follows symbolic links, and visits each directory once.
-fn directory_state(root: &str, generated: &GeneratedFiles<'_>) -> DirectoryState {
+fn scan_directory(root: &str, generated: &GeneratedFiles<'_>) -> DirectoryScan {
     let mut state = DirectoryState::default();
+    let mut users_files_hash = 0_u64;
     let mut visited_inodes = BTreeSet::new();
     let mut pending = vec![plain_name(root).to_owned()];
     let mut latest_ctime_us = 0;
@@ -141,13 +157,16 @@ fn directory_state(root: &str, generated: &GeneratedFiles<'_>) -> DirectoryState
             // One hash uses the exact modification time, and the other only whole seconds. Add each
             // to its own sum, so that the scan order does not matter.
             state.hashes = [0, 1].map(|index| state.hashes[index].wrapping_add(hashes[index]));
+            if !name.split('/').any(is_tool_directory) {
+                users_files_hash = users_files_hash.wrapping_add(hashes[0]);
+            }
         }
         pending.extend(children);
     }
     // The ctime (inode change time) of a directory also advances when the workflow writes a file
     // there. So report it only if the tree has no generated files.
     state.changed_us = (!has_generated_files).then_some(latest_ctime_us);
-    state
+    DirectoryScan { state, users_files_hash }
 }
 
 fn ctime_us(stat: &Metadata) -> u64 {
