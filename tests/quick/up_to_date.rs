@@ -229,10 +229,23 @@ fn an_edit_in_a_source_directory_during_its_rule_is_noticed() {
 }
 
 #[test]
+fn an_interrupted_workflow_warns_of_an_edit_in_a_source_directory() {
+    let fixture = Fixture::new();
+    fixture.write("d/a", "one");
+    let edit = "b: d\n\tcat d/a > b; printf later > d/a\n";
+    fixture.write("Makeflow", format!("{edit}c: b\n\tkill -INT \\$PPID; exec sleep 600\n"));
+    let interrupted = fixture.run("makeflow", LONG).ended_with(130);
+    assert!(interrupted.stderr.contains("source directory d changed"), "{interrupted:?}");
+}
+
+#[test]
 fn pythons_cache_in_a_source_directory_is_no_change() {
     let fixture = Fixture::new();
     fixture.write("d/a", "one");
-    fixture.write("Makeflow", "b: d\n\tmkdir d/__pycache__; touch d/__pycache__/a b\n");
+    fixture.write(
+        "Makeflow",
+        "b: d\n\ttouch b\nc: b d\n\tsleep 0.1; mkdir -p d/__pycache__; touch d/__pycache__/a c\n",
+    );
     let first = fixture.run("makeflow", LONG).ended_with(0);
     assert!(!first.stderr.contains("warning"), "{first:?}");
     assert_up_to_date(&fixture);

@@ -20,7 +20,7 @@ use muster_proto::{Resources, Span, TaskId};
 pub use batch_workers::OPTIONS_RESOURCE;
 pub use blocks::{BlockEvent, Blocks, Compute};
 pub use calls::ChildProcesses;
-pub use local::{HeldJob, LocalJobs};
+pub use local::LocalJobs;
 pub use local_sandbox::move_path;
 pub use manager::{MasterQueue, WorkflowMaster, write_port};
 pub use signals::send_interrupts;

@@ -161,15 +161,19 @@ impl Engine<'_> {
         outputs.first().map_or("", |output| self.makeflow.name(output))
     }
 
-    fn finish(mut self) -> Result<ExitCode, CommandError> {
-        let [waiting, _, complete, failed] = self.schedule.counts();
-        self.reporter.clear_progress();
+    fn warn_of_changed_directories(&self) {
         for directory in self.files.changed_directories().map(escape_control) {
             self.reporter.message(&format!(
                 "warning: the source directory {directory} changed while the workflow ran. Unless \
                  a rule made that change, `touch` the directory and run the workflow again"
             ));
         }
+    }
+
+    fn finish(mut self) -> Result<ExitCode, CommandError> {
+        let [waiting, _, complete, failed] = self.schedule.counts();
+        self.reporter.clear_progress();
+        self.warn_of_changed_directories();
         let groups = self.failures.groups();
         let Some(first) = groups.first().map(|group| group.first) else {
             self.log.end("COMPLETED")?;
@@ -243,6 +247,7 @@ impl Engine<'_> {
             self.close_outputs(number, false)?;
         }
         self.log.end("ABORTED")?;
+        self.warn_of_changed_directories();
         let [_, _, complete, _] = self.schedule.counts();
         let total = self.makeflow.rules.len();
         match self.options.place.project().filter(|_| self.remote_job_count > 0) {

@@ -136,6 +136,8 @@ fn scan_directory(root: &str, generated: &GeneratedFiles<'_>) -> DirectoryScan {
         let mut children = Vec::new();
         if stat.is_dir() && visited_inodes.insert(inode) {
             let entries = fs::read_dir(&path).into_iter().flatten().flatten();
+            // Python writes this cache whenever a rule imports a module of the directory.
+            let entries = entries.filter(|entry| entry.file_name() != "__pycache__");
             children.extend(
                 entries.map(|entry| {
                     format!("{name}/{}", os_text::encode(entry.file_name().as_bytes()))
