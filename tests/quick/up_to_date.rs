@@ -3,6 +3,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use crate::fixture::{Fixture, Running};
@@ -220,7 +221,9 @@ fn an_edit_in_a_source_directory_during_its_rule_is_noticed() {
         assert!(first.stderr.contains("source directory d changed"), "{first:?}");
         if options.is_empty() {
             // The rule may have written the file, so only the warning's advice repeats the rule.
-            set_mtime(&fixture, "d", SystemTime::now());
+            assert!(
+                Command::new("touch").arg(fixture.work().join("d")).status().unwrap().success()
+            );
         }
         fixture.run(command.as_str(), LONG).ended_with(0);
 
