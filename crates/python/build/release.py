@@ -13,6 +13,7 @@ from __future__ import annotations
 import hashlib
 import os
 import platform
+import re
 import shutil
 import subprocess
 import sys
@@ -71,8 +72,14 @@ def build(processor: str, target: Path) -> Path:
     # smaller. It is not in the release profile, because it would slow down `cargo install`.
     os.environ["CARGO_PROFILE_RELEASE_LTO"] = "fat"
     packages = [f"--package={name}" for name in ("muster", "muster-capi", "muster-python")]
-    run(["cargo-zigbuild", "zigbuild", "--release", "--locked", "--target", f"{triple}.{GLIBC}", *packages])
+    run(["cargo-zigbuild", "zigbuild", "--release", "--locked", "--target", f"{triple}.{GLIBC}", *packages, *size_options()])
     return target / triple / "release"
+
+
+def size_options() -> list[str]:
+    """Returns cargo's options that minimise the size of the packages which the release profile already optimises for size."""
+    small = re.findall(r'^(muster[\w-]*)\.opt-level = "s"$', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)
+    return [f'--config=profile.release.package.{name}.opt-level="z"' for name in small]
 
 
 def package(built: Path, processor: str, dist: Path) -> tuple[Path, Path]:
