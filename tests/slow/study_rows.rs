@@ -355,6 +355,24 @@ fn retry_runs_neither_an_abandoned_step_nor_one_whose_predecessor_stays_failed()
 }
 
 #[test]
+fn retry_accepts_a_named_step_whose_predecessor_it_adds() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    fixture.write("first", "exit 1");
+    run(&fixture, "submit --in-place --output x sh first", 0);
+    run(&fixture, "submit --in-place --after 1 --output y cp x y", 0);
+    run(&fixture, "submit --in-place --after 2 --output z cp y z", 0);
+    run(&fixture, "wait .", 1);
+    fixture.write("first", "echo right > x");
+
+    let retry = run(&fixture, "retry 1,3", 0);
+
+    assert!(!retry.stderr.contains("skipped"), "{retry:?}");
+    run(&fixture, "wait .", 0);
+    assert_eq!(fixture.read("z"), "right\n");
+}
+
+#[test]
 fn a_step_follows_the_predecessor_that_a_resume_has_submitted_again() {
     for waits in [false, true] {
         let fixture = Fixture::new();

@@ -31,6 +31,19 @@ pub struct Dependencies {
     pub abandoned: TaskSet,
 }
 
+/// The tasks that were dropped from a selection.
+struct Blocked {
+    tasks: Records,
+    /// Their predecessors that stay unsuccessful.
+    causes: TaskSet,
+}
+
+impl Blocked {
+    fn to_set(&self) -> TaskSet {
+        TaskSet::of(self.tasks.keys().copied())
+    }
+}
+
 impl Dependencies {
     /// Drops and adds tasks in `selection`.
     ///
@@ -42,11 +55,23 @@ impl Dependencies {
         records: &mut RecordedTasks,
     ) -> Result<Dependencies, CommandError> {
         let mut found = Dependencies::default();
-        found.check_predecessors(client, selection, records).await?;
+        let mut blocked = found.check_predecessors(client, selection, records).await?;
         found.add_dependents(client, selection).await?;
         if !found.added.is_empty() {
-            found.check_predecessors(client, selection, records).await?;
+            // An added task may be the predecessor that a dropped task lacked.
+            found.added = found.added.difference(&blocked.to_set());
+            selection.tasks.append(&mut blocked.tasks);
+            blocked = found.check_predecessors(client, selection, records).await?;
         }
+        let skipped = blocked.to_set().difference(&found.added);
+        selection.is_incomplete |= !skipped.is_empty() && selection.chosen != Chosen::State;
+        let causes = blocked.causes.describe();
+        print_task_note(
+            &skipped,
+            &format!(
+                "skipped, because a predecessor has not succeeded and is not retried ({causes})"
+            ),
+        );
         let mut abandoned = selection.standings.obsolete();
         if selection.chosen != Chosen::Numbers {
             abandoned.extend(selection.standings.doubtful.ranges());
@@ -61,7 +86,7 @@ impl Dependencies {
         client: &Client,
         selection: &mut RetrySelection,
         records: &mut RecordedTasks,
-    ) -> Result<(), CommandError> {
+    ) -> Result<Blocked, CommandError> {
         let mut dependents = Vec::new();
         for record in selection.tasks.values() {
             let ranges = predecessors_of(client, record, records)?;
@@ -77,6 +102,7 @@ impl Dependencies {
             ranges.iter().any(|range| tasks.present_in(*range).next().is_some())
         };
         let mut dropped = TaskSet::default();
+        let mut dropped_records = Records::new();
         let mut causes = TaskSet::default();
         loop {
             let is_repaired = |latest: TaskId| selection.tasks.contains_key(&latest);
@@ -91,26 +117,17 @@ impl Dependencies {
             }
             causes.extend(all(&blocked).intersection(&stuck).ranges());
             for (task, _) in blocked {
-                selection.tasks.remove(&task);
+                dropped_records.extend(selection.tasks.remove_entry(&task));
                 dropped.insert(task);
             }
         }
-        let named = dropped.difference(&self.added);
-        selection.is_incomplete |= !named.is_empty() && selection.chosen != Chosen::State;
-        let causes = causes.difference(&dropped).describe();
-        print_task_note(
-            &named,
-            &format!(
-                "skipped, because a predecessor has not succeeded and is not retried ({causes})"
-            ),
-        );
         let remaining = all(&dependents);
         found.links.retain(|task, _| remaining.contains(*task));
         self.links.append(&mut found.links);
         dependents.retain(|(_, ranges)| has_any(ranges, &found.replaced));
         self.with_replaced_predecessor = TaskSet::of(dependents.iter().map(|(task, _)| *task));
         self.replaced_predecessors = found.replaced;
-        Ok(())
+        Ok(Blocked { tasks: dropped_records, causes: causes.difference(&dropped) })
     }
 
     /// Adds the tasks that failed because they depend on a selected or a linked task.
