@@ -13,7 +13,7 @@ use muster_proto::os_text;
 use muster_store::glob::is_tool_directory;
 use muster_workflow::makeflow::Makeflow;
 use muster_workflow::makeflow::directories::plain_name;
-use muster_workflow::makeflow::up_to_date::{DirectoryState, FileState, Files};
+use muster_workflow::makeflow::up_to_date::{DirectoryState, FileState, Files, SLACK_US};
 
 /// The local file system. The state of each source directory is cached after the first scan.
 pub struct HostFiles<'a> {
@@ -53,6 +53,11 @@ impl<'a> HostFiles<'a> {
     /// Returns the source directories that have changed since their first scan, if a later run may
     /// take the change for a rule's own work.
     pub fn changed_directories(&self) -> impl Iterator<Item = &str> {
+        // File times lag behind the clock. Wait, so that a change after this scan has a later time
+        // than the end of every rule.
+        if !self.directories.is_empty() {
+            std::thread::sleep(std::time::Duration::from_micros(SLACK_US));
+        }
         self.directories.iter().filter_map(|(name, first)| {
             first.state.changed_us?;
             let current = scan_directory(name, self.generated.as_ref()?);
