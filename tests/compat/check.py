@@ -35,10 +35,9 @@ def main() -> None:
             check_backup(old, new)
     else:
         print("skipped: that release has no backups")
-    with new_home("old client, catalog and foreman; new master and worker"):
-        check_federation(old, new)
-    with new_home("new client, catalog and foreman; old master and worker"):
-        check_federation(new, old)
+    with new_home("the builds refuse each other"):
+        check_refusal(old, new)
+        check_refusal(new, old)
 
 
 def check_state(old: str, new: str) -> None:
@@ -82,17 +81,10 @@ def check_backup(old: str, new: str) -> None:
     compare_copies("saved")
 
 
-def check_federation(first: str, second: str) -> None:
-    with (
-        daemon(first, CATALOG) as catalog,
-        daemon(second, f"{MASTER} --catalog {catalog}"),
-        site(first, second, f"--catalog {catalog} --projects lab"),
-    ):
-        os.environ["MUSTER_CATALOG"] = str(catalog)
-        wait_until("the master registers", lambda: "lab" in call(first, "projects"))
-        submit_copies(first, "mixed")
-        call(first, "wait all")
-    compare_copies("mixed")
+def check_refusal(command_build: str, master_build: str) -> None:
+    with daemon(master_build, MASTER) as master:
+        status = subprocess.run([command_build, "status", f"--master={master}"], capture_output=True, text=True, timeout=60, check=False)
+    assert "MU0303" in status.stderr, f"the master was not refused: {status.stderr}"
 
 
 def submit_copies(muster: str, prefix: str) -> None:

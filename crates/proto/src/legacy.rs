@@ -34,17 +34,6 @@ pub(crate) const ELEVENTH_VERSION: u16 = 11;
 /// The wire version of release 0.6.
 pub(crate) const TWELFTH_VERSION: u16 = 12;
 
-/// Returns the version to use with a peer that supports versions up to `newest`. Versions 2 to 7
-/// were never released, so they fall back to version 1.
-pub fn spoken_version(newest: u16) -> u16 {
-    if newest < LAST_VERSION {
-        FIRST_VERSION
-    } else {
-        // `VERSIONS.1` is the newest version that this release speaks.
-        newest.min(VERSIONS.1)
-    }
-}
-
 /// Returns the wire version of a worker that has these capabilities.
 pub fn version_of(capabilities: Capabilities) -> u16 {
     let mut versions = (LAST_VERSION..=VERSIONS.1).rev();

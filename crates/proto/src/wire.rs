@@ -96,11 +96,9 @@ pub use workers::{WorkerInfo, WorkerKey, WorkerPage, WorkerTask};
 
 use crate::peer::Role;
 
-/// The oldest and newest protocol versions that this release supports.
-///
-/// Versions 1 and 8 are implemented in [`crate::legacy`], and 2 to 7 were never released. Later
-/// versions use [`crate::tagged`] fields, which a reader can skip if it does not know them.
-pub const VERSIONS: (u16, u16) = (1, 13);
+/// The oldest and newest protocol versions that this release supports. They are equal, because a
+/// release speaks one version and refuses all other peers.
+pub const VERSIONS: (u16, u16) = (14, 14);
 
 /// The first version with task idempotency keys, several templates in a submit, and
 /// [`RetryChanged`].

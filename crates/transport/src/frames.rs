@@ -133,14 +133,9 @@ pub enum HelloError {
     NotHello(String),
     /// There is no protocol version that both sides speak.
     #[error(
-        "the peer speaks wire versions {oldest} to {newest}, this release {} to {}; upgrade the \
-         older side", VERSIONS.0, VERSIONS.1)]
-    Version {
-        /// The peer's oldest version.
-        oldest: u16,
-        /// The peer's newest version.
-        newest: u16,
-    },
+        "the peer runs release {} with wire version {}, and this is release {} with wire version \
+         {}: upgrade the older side", .0.release, .0.newest, env!("CARGO_PKG_VERSION"), VERSIONS.1)]
+    Version(Hello),
 }
 
 /// Exchanges `Hello` frames over a new control connection. Closes the connection on failure.
@@ -157,7 +152,7 @@ pub async fn exchange_hello(
     };
     if let Err(error) = &result {
         link.close(match error {
-            HelloError::Version { .. } => CloseCode::Version,
+            HelloError::Version(_) => CloseCode::Version,
             HelloError::TimedOut | HelloError::Ended(_) | HelloError::NotHello(_) => {
                 CloseCode::Protocol
             }
@@ -185,11 +180,10 @@ async fn try_exchange(
         {
             // Give the peer time to read our `Hello` and detect the mismatch itself.
             timeout(CLOSE_TIMEOUT, link.closed()).await.ok();
-            Err(HelloError::Version { oldest: peer_hello.oldest, newest: peer_hello.newest })
+            Err(HelloError::Version(peer_hello))
         }
-        Ok(Frame::Hello(peer_hello)) => {
-            frames.version = muster_proto::legacy::spoken_version(peer_hello.newest);
-            if let Some(trust) = encode_trust_frame(frames.version, link.trusted())
+        Ok(Frame::Hello(_)) => {
+            if let Some(trust) = encode_trust_frame(link.trusted())
                 && send_stream.write_all(&trust).await.is_err()
             {
                 return Err(link.closed().await.into());
@@ -204,10 +198,9 @@ async fn try_exchange(
     }
 }
 
-/// Encodes a `Trust` frame. Returns `None` if there is no trust list or the peer's version predates
-/// that frame.
-pub(crate) fn encode_trust_frame(version: u16, trusted: &TrustedKeys) -> Option<Vec<u8>> {
-    let trust = trusted.signed().filter(|_| version >= TRUST_VERSION)?;
+/// Encodes a `Trust` frame. Returns `None` if there is no trust list.
+pub(crate) fn encode_trust_frame(trusted: &TrustedKeys) -> Option<Vec<u8>> {
+    let trust = trusted.signed()?;
     let mut bytes = Vec::new();
     Frame::from(trust).encode(&mut bytes);
     Some(bytes)
@@ -224,8 +217,6 @@ fn encode_hello() -> Vec<u8> {
     bytes
 }
 
-/// The first version with [`Frame::Trust`].
-const TRUST_VERSION: u16 = 5;
 /// The time to wait for a peer's `Hello` after the handshake.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for a peer with an incompatible version to close the connection itself.

@@ -175,10 +175,7 @@ async fn write_frames(outbox: &LinkOutbox, mut stream: SendStream, link: &Link) 
                 // which may have been queued after the change.
                 if trust_changes.has_changed().unwrap_or(false) {
                     trust_changes.mark_unchanged();
-                    bytes.splice(
-                        ..0,
-                        encode_trust_frame(outbox.version, link.trusted()).unwrap_or_default(),
-                    );
+                    bytes.splice(..0, encode_trust_frame(link.trusted()).unwrap_or_default());
                 }
                 if stream.write_all(&bytes).await.is_err() {
                     return;
@@ -187,7 +184,7 @@ async fn write_frames(outbox: &LinkOutbox, mut stream: SendStream, link: &Link) 
             WriterStep::Wait => tokio::select! {
                 () = outbox.wake.notified() => {}
                 Ok(()) = trust_changes.changed() => {
-                    if let Some(trust) = encode_trust_frame(outbox.version, link.trusted())
+                    if let Some(trust) = encode_trust_frame(link.trusted())
                         && stream.write_all(&trust).await.is_err()
                     {
                         return;

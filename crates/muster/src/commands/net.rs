@@ -19,7 +19,7 @@ use muster_report::escape::escape_control;
 use muster_transport::certificates::clock_ahead_ms;
 use muster_transport::clock::Clock;
 use muster_transport::endpoint::{Carrier, DialError, Link, LinkKind, Proxy, ProxyError, dial};
-use muster_transport::frames::{HelloError, LinkSide, exchange_hello};
+use muster_transport::frames::{LinkSide, exchange_hello};
 use muster_transport::keys::JoinedHost;
 use muster_transport::route;
 use serde_json::json;
@@ -329,13 +329,7 @@ fn firewall_request(address: SocketAddr) -> String {
 async fn measure(link: &Link, steps: &mut Steps) {
     let (mut send_stream, mut frames) = match exchange_hello(link, LinkSide::Dialer).await {
         Ok(streams) => streams,
-        Err(error) => {
-            let advice = match error {
-                HelloError::Version { .. } => "; update the older side",
-                HelloError::TimedOut | HelloError::Ended(_) | HelloError::NotHello(_) => "",
-            };
-            return steps.add("version", false, format!("{error}{advice}"));
-        }
+        Err(error) => return steps.add("version", false, error.to_string()),
     };
     steps.add("version", true, format!("both speak version {}", frames.version()));
     if link.peer().role == Role::Catalog {

@@ -10,7 +10,6 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use muster_proto::legacy::spoken_version;
 use muster_proto::task::Template;
 use muster_proto::wire::bulk::{
     ABSENT, BulkRequest, Groups, PROOF_GROUPS_MAX, REQUEST_BYTES_MAX, SitePeer, decode_source_url,
@@ -177,11 +176,6 @@ fn frames_are_downgraded_for_version_1() {
             |version| decoded(&encoded_for(version, &samples(kind)[0])).map(|frame| frame.kind());
         assert_eq!([received_kind(1), received_kind(8)], [Some(substitute), Some(kind)]);
     }
-    assert_eq!(
-        // Versions 2 to 7 fall back to 1, and a future version to the newest known version.
-        [1, 2, 7, 8, 9, 10, 11, 12, 13, 14].map(spoken_version),
-        [1, 1, 1, 8, 9, 10, 11, 12, 13, 13]
-    );
 }
 
 #[test]
@@ -365,7 +359,7 @@ fn proof_messages_keep_their_encoding() {
 
 #[test]
 fn wire_constants_keep_their_values() {
-    assert_eq!(VERSIONS, (1, 13));
+    assert_eq!(VERSIONS, (14, 14));
     assert_eq!((ABSENT, REQUEST_BYTES_MAX), (u64::MAX, 32_784));
     let codes = [
         (CloseCode::Done, 0),

@@ -106,7 +106,9 @@ async fn handshake(
 ) -> Result<Result<Connection, DialError>, ClientError> {
     match exchange_hello(&link, LinkSide::Dialer).await {
         Ok((sending, frames)) => Ok(Ok(Connection { address, link, sending, frames })),
-        Err(HelloError::Version { .. }) => Err(ClientError::Version { address }),
+        Err(error @ HelloError::Version(_)) => {
+            Err(ClientError::Version { address, mismatch: error.to_string() })
+        }
         Err(HelloError::Ended(reason)) => {
             check_close_reason(address, reason.clone())?;
             Ok(Err(DialError::Handshake { address, reason }))
@@ -137,7 +139,9 @@ pub(super) fn check_close_reason(
     reason: CloseReason,
 ) -> Result<(), ClientError> {
     match reason {
-        CloseReason::Closed(CloseCode::Version) => Err(ClientError::Version { address }),
+        CloseReason::Closed(CloseCode::Version) => {
+            Err(ClientError::Version { address, mismatch: "upgrade the older side".to_owned() })
+        }
         CloseReason::NotValidToday(_) => Err(ClientError::NotValidToday { address }),
         CloseReason::Closed(
             CloseCode::WrongRole | CloseCode::Alien | CloseCode::Protocol | CloseCode::Revoked,

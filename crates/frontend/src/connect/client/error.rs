@@ -57,8 +57,8 @@ pub enum ClientError {
     )]
     NotAllowed(Peer),
     /// Master and client share no version of the protocol.
-    #[error("the master at {address} has an incompatible release: upgrade the older side")]
-    Version { address: SocketAddr },
+    #[error("the master at {address} has an incompatible release: {mismatch}")]
+    Version { address: SocketAddr, mismatch: String },
     /// The master is too old to support features that the tasks need.
     #[error(
         "the master at {address} runs an earlier release, which cannot run tasks with {missing}: upgrade it"

@@ -140,7 +140,7 @@ async fn check_replicas(members: &[Member], credentials: &Credentials, steps: &m
         match probe {
             Ok(probe) => {
                 steps.add("replica", true, format!("{daemon} answers {}", probe.describe()));
-                probe.check_version_and_clock(&daemon, steps);
+                probe.check_clock(&daemon, steps);
             }
             Err(failure) => {
                 let remedy = "start it, or open its port; if it is gone for good, use `muster catalog remove`";
@@ -184,7 +184,7 @@ async fn fetch_master_status(
     match request.await {
         Ok((probe, status)) => {
             steps.add("master", true, format!("{daemon} answers {}", probe.describe()));
-            probe.check_version_and_clock(&daemon, steps);
+            probe.check_clock(&daemon, steps);
             Some(status)
         }
         Err(failure) => {
@@ -363,7 +363,7 @@ async fn check_foremen(
     let probes = foremen.values().map(|addresses| Probe::of(addresses, Role::Foreman, credentials));
     for (name, probe) in foremen.keys().zip(join_all(probes).await) {
         if let Ok(probe) = probe {
-            probe.check_version_and_clock(&format!("the foreman {name}"), steps);
+            probe.check_clock(&format!("the foreman {name}"), steps);
         }
     }
 }

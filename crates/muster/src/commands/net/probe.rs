@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::select_ok;
 use muster_proto::Role;
-use muster_proto::wire::{CatalogCancel, CloseCode, Frame, TENTH_VERSION, VERSIONS};
+use muster_proto::wire::{CatalogCancel, CloseCode, Frame};
 use muster_transport::catalog::addresses::resolve;
 use muster_transport::clock::wall_ms;
 use muster_transport::endpoint::{Carrier, CloseReason, LinkKind, dial};
@@ -18,7 +18,6 @@ use super::Steps;
 /// The results of probing a daemon.
 pub struct Probe {
     pub address: SocketAddr,
-    version: u16,
     carrier: Carrier,
     round_trip: Duration,
     /// How far the daemon's clock is ahead of this host's.
@@ -86,31 +85,25 @@ impl Probe {
             return Err(ProbeFailure::Revoked(reason));
         }
         let (mut send_stream, mut frames) = hello.map_err(ProbeFailure::other)?;
-        let version = frames.version();
         if role == Role::Catalog {
             // A catalog replica recognises a client by its first frame, so send a frame that has no
             // effect.
             let mut bytes = Vec::new();
-            Frame::from(CatalogCancel { id: 0 }).encode_for(version, &mut bytes);
+            Frame::from(CatalogCancel { id: 0 }).encode(&mut bytes);
             send_stream.write_all(&bytes).await.map_err(ProbeFailure::other)?;
         }
-        let mut announced = None;
-        // Since protocol version 10, a daemon sends an `Addresses` frame, which includes its time.
-        while version >= TENTH_VERSION && announced.is_none() {
-            if let Frame::Addresses(addresses) =
-                frames.next(role).await.map_err(ProbeFailure::other)?
-            {
-                announced = Some(addresses);
+        // A daemon sends an `Addresses` frame, which includes its time.
+        let announced = loop {
+            let frame = frames.next(role).await.map_err(ProbeFailure::other)?;
+            if let Frame::Addresses(addresses) = frame {
+                break addresses;
             }
-        }
+        };
         let probe = Probe {
             address,
-            version,
             carrier: link.carrier(),
             round_trip: link.statistics().rtt,
-            ahead_ms: announced
-                .as_ref()
-                .map_or(0, |announced| announced.wall_ms.wrapping_sub(wall_ms()).cast_signed()),
+            ahead_ms: announced.wall_ms.wrapping_sub(wall_ms()).cast_signed(),
         };
         link.finish(CloseCode::Done).await;
         Ok(probe)
@@ -126,17 +119,8 @@ impl Probe {
         )
     }
 
-    /// Adds a finding to the report `steps` if `daemon` uses an older protocol version, and another
-    /// finding if its clock is skewed.
-    pub fn check_version_and_clock(&self, daemon: &str, steps: &mut Steps) {
-        // `VERSIONS.1` is the newest protocol version that this executable speaks.
-        if self.version < VERSIONS.1 {
-            let text = format!(
-                "{daemon} speaks wire version {}, and this executable {}: upgrade it",
-                self.version, VERSIONS.1
-            );
-            steps.warn("version", text);
-        }
+    /// Adds a finding to the report `steps` if the clock of `daemon` is skewed.
+    pub fn check_clock(&self, daemon: &str, steps: &mut Steps) {
         let seconds = self.ahead_ms.abs() / 1_000;
         let direction = if self.ahead_ms > 0 { "ahead of" } else { "behind" };
         let text = format!("{daemon} is {seconds} s {direction} this host: run NTP on both");
