@@ -8,6 +8,7 @@ mod exec;
 mod formats;
 mod reports;
 mod result_origins;
+mod shell_commands;
 mod topologies;
 mod up_to_date;
 mod waits;

@@ -18,14 +18,10 @@ fn u1_a_line_runs_in_bash_unless_another_shell_is_chosen() {
     let stdout_of = |line: &str| {
         expect_clean_stdout(run_in_bash(&fixture, &format!("muster run -q -k {line}")))
     };
-    let sh_stdout = |text: &str| run_in_bash(&fixture, &format!("/bin/sh -c {text}")).stdout;
 
     assert_eq!(stdout_of("'[[ {} ]] && echo {}{1,2}' ::: 'a b'"), "a b1 a b2\n");
     // Bash expands `$N{1,2}` to `$N1 $N2`, which are both unset.
     assert_eq!(stdout_of("--env 'N={}' 'echo $N{1,2} {}{3,4}' ::: a"), "a3 a4\n");
-    // By default, `echo` treats escapes as the host's `sh` does. `--shell bash` gives plain bash.
-    assert_eq!(stdout_of(r#"'echo "a\tb"'"#), sh_stdout(r#"'echo "a\tb"'"#));
-    assert_eq!(stdout_of(r#"--shell bash 'echo "a\tb"'"#), "a\\tb\n");
     assert_eq!(stdout_of("--shell sh 'echo $0'"), "sh\n");
     assert_eq!(stdout_of("sh -c 'echo $0'"), "sh\n");
     assert_eq!(stdout_of("{} ::: 'echo {1..2}' true"), "1 2\n");

@@ -90,6 +90,7 @@ mod software;
 mod space_watch;
 mod staged_files;
 mod start_program;
+mod stream_pipe;
 mod streams;
 mod sys;
 mod unpack;

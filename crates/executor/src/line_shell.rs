@@ -1,14 +1,12 @@
-//! Rewrites a task's shell invocation: switches from `sh` to bash, and moves overlong commands into
-//! a script file.
+//! Rewrites a task's shell invocation: switches from `sh` to bash, waits for trailing background
+//! jobs, and moves overlong commands into a script file.
 //!
-//! A task that prefers bash is still sent as `sh -c COMMAND`, so that older workers and hosts
-//! without bash can run it too.
+//! A task that prefers bash is still sent as `sh -c COMMAND`, so that hosts without bash can run it
+//! too.
 
 use std::borrow::Cow;
 use std::io;
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::sync::OnceLock;
 
 use muster_proto::limits::WORD_BYTES_MAX;
 use muster_proto::text::shell::{BASH_OR_SH, line_start, quote};
@@ -27,9 +25,7 @@ pub(super) fn use_bash(args: &mut Vec<Cow<'_, [u8]>>, location: BashLocation) ->
     let Some(sh_index) = line_start(args) else {
         return false;
     };
-    // With `xpg_echo`, bash's `echo` expands escapes just like the `sh` that it replaces.
     let shell: &[&'static str] = match location {
-        BashLocation::Host if sh_expands_escapes() => &["bash", "--norc", "-O", "xpg_echo", "-c"],
         BashLocation::Host => &["bash", "--norc", "-c"],
         // These arguments run bash if the image has it, and `sh` otherwise.
         BashLocation::Image => &BASH_OR_SH,
@@ -37,6 +33,63 @@ pub(super) fn use_bash(args: &mut Vec<Cow<'_, [u8]>>, location: BashLocation) ->
     let shell = shell.iter().map(|arg| Cow::Borrowed(arg.as_bytes()));
     args.splice(sh_index..sh_index + 2, shell);
     true
+}
+
+/// If `args` runs a shell command that ends in `&`, makes the shell wait for its background jobs.
+/// The shell then exits with the status of the last job.
+pub(super) fn wait_for_background_jobs(args: &mut [Cow<'_, [u8]>]) {
+    // `ends_in_background` does not read quotes. The first status keeps the result of a command
+    // that it has misjudged, and that has started no job.
+    const WAIT: &[u8] =
+        b"\nmuster_status=$?; wait ${!:-} || muster_status=$?; wait; exit $muster_status";
+    if let Some(index) = command_index(args).filter(|index| ends_in_background(&args[*index])) {
+        args[index].to_mut().extend_from_slice(WAIT);
+    }
+}
+
+/// Returns the index of `COMMAND` in `[env NAME=VALUE...] SHELL [OPTION...] -c COMMAND`.
+fn command_index(args: &[Cow<'_, [u8]>]) -> Option<usize> {
+    let shell_index = args.iter().position(|arg| **arg != *b"env" && !arg.contains(&b'='))?;
+    if !is_shell(&args[shell_index]) {
+        return None;
+    }
+    let mut index = shell_index + 1;
+    loop {
+        index += match &**args.get(index)? {
+            [b'-', b'-', ..] => 1,
+            [b'-', .., b'c'] => return Some(index + 1).filter(|next| *next < args.len()),
+            // These options take a value, as in `-o pipefail`.
+            [b'-' | b'+', .., b'o' | b'O'] => 2,
+            [b'-' | b'+', ..] => 1,
+            _ => return None,
+        };
+    }
+}
+
+fn is_shell(program: &[u8]) -> bool {
+    let name = program.rsplit(|byte| *byte == b'/').next();
+    matches!(name, Some(b"sh" | b"bash" | b"dash" | b"ksh" | b"zsh"))
+}
+
+/// Returns whether a command has an `&` after which only comments and the ends of compound commands
+/// follow, as in `a & # start` and `for x in 1 2; do a $x & done`.
+fn ends_in_background(command: &[u8]) -> bool {
+    let is_closing_line = |line: &[u8]| {
+        let words = line.split(|byte| byte.is_ascii_whitespace() || *byte == b';');
+        let mut code = words.take_while(|word| !word.starts_with(b"#"));
+        code.all(|word| matches!(word, b"" | b"done" | b"fi" | b"esac" | b"}"))
+    };
+    let ends_in_operator = |line: &[u8]| {
+        let mut ampersands = (0..line.len()).filter(|index| line[*index] == b'&');
+        ampersands.any(|index| {
+            !matches!(line[..index].last(), Some(b'\\' | b'&'))
+                && is_closing_line(&line[index + 1..])
+        })
+    };
+    command
+        .rsplit(|byte| *byte == b'\n')
+        .find(|line| !is_closing_line(line))
+        .is_some_and(ends_in_operator)
 }
 
 /// If `args` contains a `-c` shell command that is too long for `exec`, writes the command to a
@@ -47,10 +100,7 @@ pub(super) fn use_bash(args: &mut Vec<Cow<'_, [u8]>>, location: BashLocation) ->
 pub(super) fn move_long_command_to_file(args: &mut [Cow<'_, [u8]>], dir: &Path) -> io::Result<()> {
     // Matches the three arguments `SHELL -c COMMAND`.
     let is_long_command = |window: &[Cow<'_, [u8]>]| {
-        let shell = window[0].rsplit(|byte| *byte == b'/').next();
-        window[2].len() >= WORD_BYTES_MAX
-            && *window[1] == *b"-c"
-            && matches!(shell, Some(b"sh" | b"bash" | b"dash" | b"ksh" | b"zsh"))
+        window[2].len() >= WORD_BYTES_MAX && *window[1] == *b"-c" && is_shell(&window[0])
     };
     let Some(shell_index) = args.windows(3).position(is_long_command) else {
         return Ok(());
@@ -60,16 +110,4 @@ pub(super) fn move_long_command_to_file(args: &mut [Cow<'_, [u8]>], dir: &Path) 
     let source_command = format!(". {}", quote(&path.to_string_lossy()));
     args[shell_index + 2] = Cow::Owned(source_command.into_bytes());
     Ok(())
-}
-
-/// Returns whether `echo` in this host's `sh` expands escapes such as `\t`, as it does in dash.
-fn sh_expands_escapes() -> bool {
-    static EXPANDS: OnceLock<bool> = OnceLock::new();
-    *EXPANDS.get_or_init(|| {
-        // The probe runs without a task's restrictions, so do not let `PATH` choose the program.
-        let mut probe = Command::new("/bin/sh");
-        probe.args(["-c", r"echo '\t'"]).env_clear();
-        let output = probe.stdin(Stdio::null()).output();
-        output.is_ok_and(|output| output.stdout == b"\t\n")
-    })
 }

@@ -20,6 +20,7 @@ mod full_disk;
 mod in_place;
 mod interruption;
 mod prepare_software;
+mod wait_ready;
 
 use std::collections::VecDeque;
 use std::fs;
@@ -34,9 +35,7 @@ use muster_proto::outcome::Resource;
 use muster_proto::{Span, Time};
 use muster_store::content::ContentStore;
 use muster_transport::clock::{Clock, wall_ms};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::Mode;
-use rustix::io::Errno;
 use rustix::process::{Pid, Signal};
 
 use self::interruption::CheckpointAction;
@@ -131,16 +130,6 @@ struct SlotSupervisor<'a> {
     reported_copies_bytes: u64,
 }
 
-/// Events that can be handled without waiting.
-struct ReadyEvents {
-    /// The link has data, or is closed.
-    has_message: bool,
-    /// Children have exited.
-    has_exited_children: bool,
-    /// The function server's socket can be read or written.
-    is_server_ready: bool,
-}
-
 /// Whether the socket to the worker is still open.
 enum LinkState {
     Open,
@@ -161,7 +150,7 @@ impl<'a> SlotSupervisor<'a> {
         let store = ContentStore::open(request.store_dir.as_ref())?;
         let sandbox = Sandbox::create(&request.slot_dir, mounts, request.cache_bytes_max)?;
         // Do this last, because it redirects this process's own standard output and error to the
-        // task's files.
+        // task's pipes.
         let streams = Streams::create(sandbox.slot()?)?;
         Ok(Self {
             link,
@@ -349,11 +338,6 @@ impl<'a> SlotSupervisor<'a> {
 
     /// Makes the sandbox ready for the next execution.
     fn clean_up(&mut self, finished: &mut FinishedExecution) -> io::Result<()> {
-        if self.function_server.is_some() && self.streams.is_replaced() {
-            // Kill the function server, because it would keep writing to a stream file that is no
-            // longer read.
-            self.kill_survivors(None)?;
-        }
         // Check for a full disk before the reset frees the task's space.
         if finished.reason != ExitReason::Exited(0) {
             self.store.record_if_disk_full();
@@ -438,39 +422,6 @@ impl<'a> SlotSupervisor<'a> {
         std::mem::replace(&mut self.sandbox, new_sandbox).remove_slot()
     }
 
-    /// Waits at most `timeout` until something is ready. If the fork server has died, kills the
-    /// task and exits.
-    fn wait_ready(&mut self, timeout: Duration) -> io::Result<ReadyEvents> {
-        let timeout = Timespec {
-            tv_sec: timeout.as_secs() as i64,
-            tv_nsec: i64::from(timeout.subsec_nanos()),
-        };
-        let link = PollFd::new(self.link, PollFlags::IN);
-        let signals = PollFd::new(&self.child_signals, PollFlags::IN);
-        let fork_server_exit = PollFd::new(&self.guard.fork_server_exit, PollFlags::IN);
-        let wait =
-            |fds: &mut [PollFd<'_>]| match poll(fds, Some(&timeout)) {
-                Ok(_) | Err(Errno::INTR) => Ok([0, 1, 2, 3]
-                    .map(|index| fds.get(index).is_some_and(|fd| !fd.revents().is_empty()))),
-                Err(error) => Err(error),
-            };
-        let ready = match self.function_server.as_ref().map(FunctionServer::poll_interest) {
-            None => wait(&mut [fork_server_exit, link, signals])?,
-            Some((server, flags)) => wait(&mut [
-                fork_server_exit,
-                link,
-                signals,
-                PollFd::from_borrowed_fd(server, flags),
-            ])?,
-        };
-        let [has_fork_server_died, has_message, has_exited_children, is_server_ready] = ready;
-        if has_fork_server_died {
-            self.kill_survivors(None)?;
-            sys::exit_immediately(1);
-        }
-        Ok(ReadyEvents { has_message, has_exited_children, is_server_ready })
-    }
-
     /// Collects streams and outputs into the result. All of the task's processes must be dead.
     fn build_result(
         &mut self,
@@ -494,6 +445,7 @@ impl<'a> SlotSupervisor<'a> {
                 | ExitReason::Signalled(_)
                 | ExitReason::Stopped
                 | ExitReason::TimedOut
+                | ExitReason::NoSpace
         ) && self.was_disk_full_since(program.started)?
         {
             // Report the full disk even if the task succeeded, because most scripts ignore failed

@@ -15,7 +15,9 @@ use rustix::io::Errno;
 use rustix::process::Pid;
 
 use super::file_access::{self, Restriction, path_of};
-use super::line_shell::{BashLocation, move_long_command_to_file, use_bash};
+use super::line_shell::{
+    BashLocation, move_long_command_to_file, use_bash, wait_for_background_jobs,
+};
 use super::message::{Confinement, ExecutionSpec, ExitReason};
 use super::software::{Software, image_environment};
 use super::sys::{self, ProcessSettings};
@@ -82,6 +84,9 @@ impl ProgramStarter {
             environment = for_image.iter().map(|(name, value)| (&**name, &**value)).collect();
         }
         let mut args = self.expand_arguments(execution);
+        if execution.call.is_none() {
+            wait_for_background_jobs(&mut args);
+        }
         // Put an overlong shell command in the temporary directory, which is also visible inside
         // container images.
         move_long_command_to_file(&mut args, &self.slot_dir.join("tmp"))

@@ -1,11 +1,12 @@
-//! Captures the standard output and standard error of a slot's tasks in two files.
+//! Captures the standard output and standard error of a slot's tasks, by copying them from two
+//! pipes to two files.
 //!
 //! Usually a task prints little, so the files are just read, emptied and reused for the next task.
 //! A file is replaced with a new one if the output was long, or if the task tampered with the file.
 
 use std::ffi::CStr;
 use std::fs::File;
-use std::io;
+use std::io::{self, Write as _};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 
@@ -20,28 +21,50 @@ use rustix::fs::{AtFlags, Mode, OFlags, Stat};
 use super::collect_outputs;
 use super::message::{ExecutionSpec, ExitReason};
 use super::sandbox::free_bytes;
-use super::sys::{self, StandardStream};
+use super::stream_pipe::StreamPipe;
+use super::sys::StandardStream;
 
-/// The files behind this process's standard streams, which tasks inherit.
+/// The pipes and files behind this process's standard streams, which tasks inherit.
 pub(super) struct Streams {
     /// The directory of the slot.
     slot: OwnedFd,
+    /// The pipes of standard output and standard error.
+    pipes: [StreamPipe; 2],
     out: StreamFile,
     err: StreamFile,
-    /// Whether the last [`Streams::collect`] replaced a file. Processes started before then still
-    /// write to the old file.
-    replaced: bool,
+    buffer: Vec<u8>,
+    /// Whether the current execution has lost output because the disk was full.
+    pub has_filled_disk: bool,
 }
 
 impl Streams {
-    /// Creates the files in the slot's directory and makes them this process's standard output and
-    /// standard error.
+    /// Creates the files in the slot's directory, and replaces this process's standard output and
+    /// standard error with pipes.
     pub fn create(slot: OwnedFd) -> io::Result<Self> {
         let out = StreamFile::create(slot.as_fd(), STDOUT_FILE)?;
         let err = StreamFile::create(slot.as_fd(), STDERR_FILE)?;
-        sys::redirect(StandardStream::Out, out.file.as_fd())?;
-        sys::redirect(StandardStream::Err, err.file.as_fd())?;
-        Ok(Self { slot, out, err, replaced: false })
+        let pipes =
+            [StreamPipe::create(StandardStream::Out)?, StreamPipe::create(StandardStream::Err)?];
+        Ok(Self { slot, pipes, out, err, buffer: vec![0; BUFFER_BYTES], has_filled_disk: false })
+    }
+
+    /// Returns the descriptors that are readable while there is output to copy.
+    pub fn readers(&self) -> [BorrowedFd<'_>; 2] {
+        self.pipes.each_ref().map(StreamPipe::reader)
+    }
+
+    /// Moves the contents of the pipes to the files, and returns the number of bytes.
+    pub fn copy_output(&mut self) -> io::Result<usize> {
+        let mut copied_bytes = 0;
+        for (pipe, stream) in self.pipes.iter_mut().zip([&mut self.out, &mut self.err]) {
+            let bytes = pipe.read(&mut self.buffer)?;
+            copied_bytes += bytes.len();
+            match stream.file.write_all(bytes) {
+                Err(error) if muster_store::is_full(&error) => self.has_filled_disk = true,
+                result => result?,
+            }
+        }
+        Ok(copied_bytes)
     }
 
     /// Writes the output of earlier attempts to the streams. On failure, also returns the name of
@@ -67,7 +90,9 @@ impl Streams {
     }
 
     /// Empties both files after an execution that did not start.
-    pub fn clear(&self) -> io::Result<()> {
+    pub fn clear(&mut self) -> io::Result<()> {
+        self.has_filled_disk = false;
+        self.pipes.iter().try_for_each(StreamPipe::reset)?;
         self.out.file.set_len(0)?;
         self.err.file.set_len(0).map(|()| self.err.preallocate())
     }
@@ -96,12 +121,6 @@ impl Streams {
         is_too_long(bytes, execution, self.out.file.as_fd())
     }
 
-    /// Returns whether the last [`Streams::collect`] replaced a file, so that further output from
-    /// older processes would be lost.
-    pub fn is_replaced(&self) -> bool {
-        self.replaced
-    }
-
     /// Collects what the task has written, and empties both files. The end (tail) of each stream is
     /// returned inline. A stream that is longer than its tail is also saved in the store.
     pub fn collect(
@@ -109,16 +128,11 @@ impl Streams {
         store: &ContentStore,
         execution: &ExecutionSpec,
     ) -> io::Result<Result<(CapturedStream, CapturedStream), ExitReason>> {
+        self.has_filled_disk = false;
+        self.pipes.iter().try_for_each(StreamPipe::reset)?;
         let out = self.out.collect(store, self.slot.as_fd(), execution)?;
-        if out.is_replaced {
-            sys::redirect(StandardStream::Out, self.out.file.as_fd())?;
-        }
         let err = self.err.collect(store, self.slot.as_fd(), execution)?;
-        if err.is_replaced {
-            sys::redirect(StandardStream::Err, self.err.file.as_fd())?;
-        }
-        self.replaced = out.is_replaced || err.is_replaced;
-        Ok(match (out.stream, err.stream) {
+        Ok(match (out, err) {
             (Ok(out), Ok(err)) => Ok((out, err)),
             (Err(reason), _) | (_, Err(reason)) => Err(reason),
         })
@@ -132,18 +146,14 @@ pub(super) const STDERR_FILE: &CStr = c"err";
 
 /// How much of standard error is preallocated and searched for error messages: one disk block.
 const ERROR_BYTES: u64 = 4_096;
+/// The largest size to which an ordinary user can grow a pipe, so that one read empties it. Only
+/// the pages that are used take memory.
+const BUFFER_BYTES: usize = 1 << 20;
 
 struct StreamFile {
     file: File,
     /// The file's name within the slot.
     name: &'static CStr,
-}
-
-/// The result of [`StreamFile::collect`].
-struct CollectedStream {
-    stream: Result<CapturedStream, ExitReason>,
-    /// Whether the stream's file was replaced with a new file.
-    is_replaced: bool,
 }
 
 /// Returns whether a collected stream exceeded its limit, so that only its tail was kept.
@@ -195,11 +205,9 @@ impl StreamFile {
         store: &ContentStore,
         slot: BorrowedFd<'_>,
         execution: &ExecutionSpec,
-    ) -> io::Result<CollectedStream> {
+    ) -> io::Result<Result<CapturedStream, ExitReason>> {
         let file_stat = rustix::fs::fstat(&self.file)?;
         let bytes = file_stat.st_size as u64;
-        // Reset the flags, because the task shares this open file and may have changed them.
-        rustix::fs::fcntl_setfl(&self.file, OFlags::APPEND)?;
         let mut tail = vec![0; bytes.min(execution.tail_bytes_max as u64) as usize];
         let bytes_before_tail = bytes - tail.len() as u64;
         self.file.read_exact_at(&mut tail, bytes_before_tail)?;
@@ -223,10 +231,7 @@ impl StreamFile {
         }
         let stream = file.map(|file| CapturedStream { bytes, tail, file });
         let name = self.name.to_string_lossy();
-        Ok(CollectedStream {
-            stream: stream.map_err(|error| collect_outputs::store_failure(&name, &error)),
-            is_replaced,
-        })
+        Ok(stream.map_err(|error| collect_outputs::store_failure(&name, &error)))
     }
 
     /// Saves the stream in the store, even if the task has renamed or deleted the file.

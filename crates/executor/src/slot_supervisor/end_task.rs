@@ -30,6 +30,7 @@ impl SlotSupervisor<'_> {
     ) -> io::Result<LinkState> {
         self.space_watch.begin_execution();
         let link_state = self.watch_program(execution, program, periodic_work)?;
+        self.streams.copy_output()?;
         if self.space_watch.is_running_out() {
             self.measure_space();
         }
@@ -104,6 +105,9 @@ impl SlotSupervisor<'_> {
                 && program.time_until_checkpoint(execution) == Some(Duration::ZERO)
             {
                 program.stop(ExitReason::Stopped, program.grace);
+            }
+            if self.streams.has_filled_disk {
+                program.stop(ExitReason::NoSpace, Span::ZERO);
             }
             if self.streams.exceed_limit(execution)? {
                 program.stop(ExitReason::TooMuchOutput, Span::ZERO);

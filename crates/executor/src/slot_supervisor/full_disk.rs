@@ -39,6 +39,10 @@ impl SlotSupervisor<'_> {
 
     /// Returns whether the sandbox's disk or quota has been full at any time since `start`.
     pub(super) fn was_disk_full_since(&self, start: Time) -> io::Result<bool> {
+        if self.streams.has_filled_disk {
+            self.assume_disk_was_full();
+            return Ok(true);
+        }
         // A file server may report a failed write only when the file is synced.
         if self.store.file_system().is_remote()
             && let Err(error) = self.streams.sync()

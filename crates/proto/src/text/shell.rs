@@ -5,9 +5,7 @@
 
 /// A command prefix that runs the following shell command in Bash. If Bash is missing, the prefix
 /// prints a warning and uses `sh`.
-///
-/// On some hosts, `echo` in `sh` expands escapes such as backslash-t. The script tests for this,
-/// and then sets `xpg_echo` so that Bash behaves the same way. The final `sh` is the script's `$0`.
+/// The final `sh` is the script's `$0`.
 pub const BASH_OR_SH: [&str; 4] = [
     "sh",
     "-c",
@@ -15,8 +13,7 @@ pub const BASH_OR_SH: [&str; 4] = [
   echo "muster: warning: bash was not found, so the command line runs in sh" >&2
   exec sh -c "$1"
 fi
-[ "$(echo '\t')" = '\t' ] && exec bash --norc -c "$1"
-exec bash --norc -O xpg_echo -c "$1""#,
+exec bash --norc -c "$1""#,
     "sh",
 ];
 

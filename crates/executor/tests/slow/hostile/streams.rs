@@ -60,7 +60,7 @@ fn modified_file_cases() -> Vec<Case> {
         case("stream/another-name", "ln ../out ../../kept; seq 10", &[]),
         case("stream/mode-0", "chmod 0 ../out; seq 10", &[]),
         case("stream/truncated", "seq 10; truncate -s 0 ../out; seq 10", &[]),
-        case("stream/all-hole", "truncate -s 8T /proc/self/fd/1 || exit 77", &[])
+        case("stream/all-hole", "truncate -s 8T ../out || exit 77", &[])
             .expect_exit(ExitReason::TooMuchOutput),
         case("stream/append-only", "chattr +a ../out || exit 77; seq 10000", &[]).needs(Root),
         case("stream/closed", "exec 1>&- 2>&-; mkdir d; ln -s $PROTECTED d/l", &[]),
