@@ -11,4 +11,5 @@ mod result_origins;
 mod shell_commands;
 mod topologies;
 mod up_to_date;
+mod variables;
 mod waits;

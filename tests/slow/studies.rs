@@ -137,7 +137,7 @@ fn in_place_resume_reruns_for_edited_inputs_and_warns_of_other_changes() {
 fn oversized_environment_variable_is_reported() {
     let fixture = Fixture::new();
     let _daemons = start_project(&fixture);
-    let mut command = fixture.muster("run --on p --in-place true");
+    let mut command = fixture.muster("run --on p --env SEARCH_PATH true");
     command.env("SEARCH_PATH", "x".repeat(33_000));
 
     let refused = Running::start(command).finish(SOON);

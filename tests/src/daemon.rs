@@ -31,8 +31,19 @@ pub struct Daemon<'a> {
 impl<'a> Daemon<'a> {
     /// Starts a master of `project` and waits until it can be reached.
     pub fn master(fixture: &'a Fixture, project: &str) -> Daemon<'a> {
+        Daemon::master_with(fixture, project, &[])
+    }
+
+    /// Starts a master with additional environment variables.
+    pub fn master_with(
+        fixture: &'a Fixture,
+        project: &str,
+        environment: &[(&str, &str)],
+    ) -> Daemon<'a> {
         let line = format!("master --project {project}");
-        Daemon::listening(fixture, &format!("master-{project}"), line)
+        let mut daemon = Daemon::new(fixture, &format!("master-{project}"), line);
+        daemon.listens = true;
+        daemon.start_with(environment)
     }
 
     /// Starts a foreman for `site` that connects to `parents`, and waits until it is ready.
@@ -56,13 +67,16 @@ impl<'a> Daemon<'a> {
         environment: &[(&str, &str)],
     ) -> Daemon<'a> {
         let line = format!("worker {parent} --name {name} --cores {cores}");
-        let mut daemon = Daemon::new(fixture, &format!("worker-{name}"), line);
-        daemon.environment = environment
+        Daemon::new(fixture, &format!("worker-{name}"), line).start_with(environment)
+    }
+
+    fn start_with(mut self, environment: &[(&str, &str)]) -> Daemon<'a> {
+        self.environment = environment
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect();
-        daemon.start();
-        daemon
+        self.start();
+        self
     }
 
     /// Starts a catalog replica that joins the replicas at `join`, or founds a catalog if `join` is

@@ -51,7 +51,7 @@ use crate::task_options::check_names;
 use crate::task_options::default_category;
 
 pub use error::EnsembleError;
-pub use in_submit::{TaskDigests, is_session_variable};
+pub use in_submit::{TaskDigests, compared_variables, is_session_variable};
 pub(crate) use input::{split_input, strip_archive_extension};
 pub use input_files::InputFiles;
 pub use map_spec::{MapSpec, MapTask};
@@ -235,11 +235,6 @@ impl Ensemble {
     /// Returns whether the tasks are shell commands for the default shell, preferably Bash.
     pub fn prefers_bash(&self) -> bool {
         self.settings.prefers_bash
-    }
-
-    /// Returns the variables that the tasks' scripts use and do not set.
-    pub fn unassigned_variables(&self) -> BTreeSet<String> {
-        self.command_pattern.unassigned_variables()
     }
 
     /// Keeps only the tasks at these positions, in this order. The tasks keep their numbers.

@@ -19,7 +19,7 @@ use muster_proto::allocation::AllocationMode;
 use muster_proto::counted::Counted;
 use muster_proto::limits::NAME_BYTES_MAX;
 use muster_proto::task::{
-    Algorithm, InPlace, OutputLocation, OutputNeed, Policy, ReturnWhen, Template,
+    Algorithm, ExportedVariables, InPlace, OutputLocation, OutputNeed, Policy, ReturnWhen, Template,
 };
 use muster_proto::{Resources, Span, os_text};
 
@@ -30,7 +30,7 @@ use values::{GpuAmount, check_counted};
 pub use by_name::OptionValue;
 pub use destinations::parse_destinations;
 pub use destinations::split_output_to;
-pub use environment::{InheritedVariables, select_variables};
+pub use environment::{InheritedVariables, exported_variables, select_variables};
 pub use names::check_names;
 pub use update::parse_update;
 
@@ -250,6 +250,11 @@ impl TaskOptions {
         };
         Template {
             environment: select_variables(&self.env, self.inherited_variables(hosts)),
+            // A command's own workers inherit its environment.
+            exported: match hosts {
+                TaskHosts::Own => ExportedVariables::default(),
+                TaskHosts::Others => exported_variables(),
+            },
             resources: self.resources(),
             nodes: self.nodes,
             policy: self.policy(),
@@ -322,7 +327,7 @@ impl TaskOptions {
         if self.allow_unchanged { OutputNeed::Present } else { OutputNeed::Required }
     }
 
-    /// Returns whether the tasks inherit any environment variables from this process.
+    /// Returns whether the options copy environment variables from this process.
     pub fn reads_environment(&self) -> bool {
         self.in_place || self.env_all || self.env.iter().any(|text| !text.contains('='))
     }
@@ -334,7 +339,7 @@ impl TaskOptions {
 
     fn inherited_variables(&self, hosts: TaskHosts) -> InheritedVariables {
         match hosts {
-            TaskHosts::Others if self.in_place => InheritedVariables::All,
+            TaskHosts::Others if self.env_all && self.in_place => InheritedVariables::All,
             TaskHosts::Others if self.env_all && self.has_image() => InheritedVariables::ForImage,
             TaskHosts::Others if self.env_all => InheritedVariables::AllButOwn,
             TaskHosts::Own | TaskHosts::Others => InheritedVariables::None,
@@ -371,6 +376,7 @@ fn relative_pattern(pattern: &str) -> String {
 /// `prefers_bash` is ignored so that tasks still match those from releases without that field.
 pub fn identity_of(template: &Template) -> Template {
     Template {
+        exported: ExportedVariables::default(),
         prefers_bash: false,
         excluded: Vec::new(),
         failure_limit: None,

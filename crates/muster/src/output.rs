@@ -37,7 +37,6 @@ pub use progress::ProgressPrinter;
 pub use report_page::write_page;
 pub use run_notes::{
     UnreadPipe, hint_at_expanded_input, print_note, print_warnings, warn_of_late_option,
-    warn_of_variables,
 };
 pub use run_printer::{PrintStyle, RunPrinter, StreamFormat};
 pub use streams::Streams;

@@ -13,6 +13,7 @@ mod parallel_programs;
 mod protected_tasks;
 mod slot;
 mod translate;
+mod variable_owners;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

@@ -1,6 +1,7 @@
 //! Generates the part of a job script that runs the prolog: the user's shell commands that prepare
 //! the environment before the worker starts.
 
+use muster_proto::task::variables::PROLOG_VARIABLES;
 use muster_proto::text::shell::quote;
 
 use crate::Definition;
@@ -26,7 +27,7 @@ fi
 }
 
 /// Returns shell code that runs `prolog`. The code reports a failure, and also exits if
-/// `definition.checks_prolog` is set.
+/// `definition.checks_prolog` is set. It then tells the worker which variables the prolog has set.
 pub(crate) fn prolog_lines(definition: &Definition, prolog: &str) -> String {
     // `plain_sh_code` runs the prolog on nodes without bash. Other nodes use `prolog.bash`.
     let (on_failure, plain_sh_code) = if definition.checks_prolog {
@@ -42,14 +43,32 @@ pub(crate) fn prolog_lines(definition: &Definition, prolog: &str) -> String {
         r#"muster_prolog={}
 muster_checked={}
 muster_failed() {{ printf 'muster: {FAILURE_PREFIX}`%s` ended with code %s\n' "$1" "$2" >&2; {on_failure}; }}
+muster_inherited=$(echo; command -p env; echo .)
 if [ "${{1-}}" = --login ]; then
 {}else
 {plain_sh_code}fi
+{PROLOG_VARIABLES}={}$(command -p env | while IFS= read -r muster_line; do
+  case $muster_inherited in (*"
+$muster_line
+"*) ;; (*) printf ' %s' "${{muster_line%%=*}}" ;; esac
+done)
+export {PROLOG_VARIABLES}
 "#,
         quote(prolog),
         quote(&unguarded_statements(prolog)),
         include_str!("prolog.bash"),
+        quote(&assigned_names(prolog)),
     )
+}
+
+/// Returns the names that the prolog's text assigns, separated by spaces. Comparing environments
+/// misses an assignment that repeats the inherited value.
+fn assigned_names(prolog: &str) -> String {
+    let is_name_char = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+    let names = prolog
+        .match_indices('=')
+        .filter_map(|(index, _)| prolog[..index].rsplit(|letter| !is_name_char(letter)).next());
+    Vec::from_iter(names).join(" ")
 }
 
 /// Returns the prolog's statements that have no error handling of their own (`||` or a condition),

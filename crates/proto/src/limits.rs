@@ -426,8 +426,8 @@ const _: () = assert!(
 
 /// Maximum bytes of client data, such as the command line, that a master stores with a submit.
 pub const SUBMIT_NOTE_BYTES_MAX: usize = 128 << 10;
-/// Memory limit for a master's history of submits, enough for at least 20 000 ordinary command
-/// lines. A submit is not counted while the master still holds its tasks.
+/// Memory limit for a master's history of submits, enough for about 8 000 ordinary command lines
+/// with their variables. A submit is not counted while the master still holds its tasks.
 pub const SUBMITS_BYTES_MAX: usize = 32 << 20;
 
 /// Maximum number of hosts and sites that a task can exclude.

@@ -101,8 +101,6 @@ pub struct RunResult {
     pub failed_in_user_namespace: bool,
     /// The destinations to which the outputs have been written. Set by the master.
     pub stored_at: ThinVec<SiteDestination>,
-    /// Checksums of the worker's venv, conda environment and modules; 0 for each that is absent.
-    pub environment: [u16; 3],
     /// Whether the batch system's SIGTERM may have killed a `tee` or another filter of an in-place
     /// task, in this attempt or in one that it continued, before the filter had written everything.
     pub has_lost_output: bool,
@@ -124,7 +122,7 @@ tagged_fields!(RunResult {
     required: [interruption],
     ignorable: [
         site, basis, ran_in_bash, killed_processes, moves, kind_works_here,
-        failed_in_user_namespace, stored_at, environment, has_lost_output
+        failed_in_user_namespace, stored_at, has_lost_output
     ],
 });
 
@@ -150,7 +148,6 @@ impl RunResult {
             kind_works_here: false,
             failed_in_user_namespace: false,
             has_lost_output: false,
-            environment: [0; 3],
             stored_at: Default::default(),
         }
     }

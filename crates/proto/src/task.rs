@@ -9,6 +9,7 @@ mod argv;
 mod changes;
 mod destination;
 mod direct_files;
+mod exported;
 mod lease_ahead;
 mod overlay;
 mod progress;
@@ -23,6 +24,7 @@ pub use argv::{Argv, InvalidArgv};
 pub use changes::{FailureLimit, TaskChanges};
 pub use destination::{DataPlace, SiteDestination};
 pub use direct_files::{DirectInput, direct_output_path};
+pub use exported::ExportedVariables;
 pub use lease_ahead::{Basis, LeaseAhead};
 pub use overlay::Overlay;
 pub use progress::{Checkpoint, MadeInput, TaskProgress};
@@ -43,8 +45,10 @@ use crate::{Capabilities, legacy, tagged_fields};
 pub struct Template {
     /// The command for tasks whose body has no `argv`.
     pub command: Command,
-    /// Environment variables that the task gets in addition to the worker's.
+    /// The environment variables that the user has declared. They override all others.
     pub environment: Vec<(String, String)>,
+    /// The variables that the submitter had exported.
+    pub exported: ExportedVariables,
     /// Files that every task of the template gets.
     pub inputs: Vec<InputFile>,
     /// Files that every task of the template returns.
@@ -157,6 +161,7 @@ tagged_fields!(Template {
         direct_dir,
         excluded_paths,
         nodes,
+        exported,
     ],
     ignorable: [
         allocation,
@@ -671,6 +676,7 @@ impl Template {
             .chain([&self.category]);
         self.command.argv().map_or(0, |argv| argv.as_str().len())
             + in_place
+            + self.exported.as_str().len()
             + self.counted.iter().map(|(name, _)| name.len() + 8).sum::<usize>()
             + texts.map(|text| text.len() + 5).sum::<usize>()
             + files_weight(self.files(), &self.outputs)

@@ -96,7 +96,7 @@ def test_outputs_come_back_by_the_end_of_their_task(federation: Federation) -> N
 def test_variables_of_this_process_are_passed_on_as_they_are_now(federation: Federation, monkeypatch: pytest.MonkeyPatch) -> None:
     for value in ("1", "2"):
         monkeypatch.setenv("COLOUR_A", value)
-        assert run(federation, "echo $COLOUR_A").stdout == "\n"
+        assert run(federation, "echo $COLOUR_A").stdout == f"{value}\n"
         assert run(federation, "echo $COLOUR_A", env="COLOUR_*").stdout == f"{value}\n"
         assert run(federation, "echo $COLOUR_A", env_all=True).stdout == f"{value}\n"
 

@@ -1,7 +1,6 @@
 //! Facts about this host that both daemons and clients need: its name, and the resources that this
 //! process may use.
 
-pub mod active_environment;
 mod grant;
 
 use std::path::Path;

@@ -4,6 +4,8 @@
 //! would all pile onto the same CPUs. The worker therefore pins the task to its own CPUs, or else
 //! switches the binding off.
 
+use muster_proto::task::ExportedVariables;
+
 /// The binding variables defined by the OpenMP standard, GCC and Intel's compilers.
 pub const VARIABLES: [&str; 4] =
     ["OMP_PROC_BIND", "OMP_PLACES", "GOMP_CPU_AFFINITY", "KMP_AFFINITY"];
@@ -12,6 +14,11 @@ pub const VARIABLES: [&str; 4] =
 pub fn is_requested(environment: &[(String, String)]) -> Option<bool> {
     let settings = environment.iter().filter(|(name, _)| VARIABLES.contains(&name.as_str()));
     settings.map(|(_, value)| !is_off(value)).max()
+}
+
+/// Like [`is_requested`], for the variables that a submitter has exported.
+pub fn is_exported(exported: &ExportedVariables) -> Option<bool> {
+    VARIABLES.iter().filter_map(|name| exported.get(name)).map(|value| !is_off(value)).max()
 }
 
 /// Edits a task's environment so that its binding stays within `cpus`, or switches the binding off

@@ -52,7 +52,9 @@ impl Devices {
         // A task that sets none of them inherits the worker's setting.
         let is_pinned = !cpus.is_empty()
             && (*pinning == Pinning::Always
-                || binding::is_requested(&template.environment).unwrap_or(*inherits_binding));
+                || binding::is_requested(&template.environment)
+                    .or_else(|| binding::is_exported(&template.exported))
+                    .unwrap_or(*inherits_binding));
         if is_pinned { request.resources.cores_milli.div_ceil(1_000) as usize } else { 0 }
     }
 

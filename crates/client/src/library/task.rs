@@ -269,7 +269,7 @@ impl Task {
         self.with_option("env", named_value(name, value))
     }
 
-    /// Passes on the environment variables of this process.
+    /// Also sends the variables that stay behind by default: secrets, search paths and `HOME`.
     pub fn env_all(self) -> Task {
         self.with_option("env_all", OptionValue::Flag(true))
     }

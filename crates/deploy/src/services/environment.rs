@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::{env, fs};
 
 use muster_node::host::is_in_batch_job;
-use muster_node::pools::{is_job_variable, is_secret};
+use muster_node::pools::is_job_variable;
+use muster_proto::text::secrets::{is_proxy, is_secret};
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
 use serde::{Deserialize, Serialize};
@@ -101,7 +102,9 @@ pub fn unstored_variables() -> Variables {
 /// Returns the variables of this process that look like secrets.
 pub fn secrets() -> Variables {
     let mut variables = all_variables();
-    variables.retain(|name, value| !is_session_variable(name) && is_secret(name, value));
+    variables.retain(|name, value| {
+        !is_session_variable(name) && !is_proxy(name) && is_secret(name, value)
+    });
     variables
 }
 

@@ -120,7 +120,7 @@ pub struct TaskDigests<'a> {
 impl TaskDigests<'_> {
     /// Hashes the parts of `template` that all its tasks share.
     pub fn of(template: &Template) -> TaskDigests<'_> {
-        let variables = template.environment.iter();
+        let variables = compared_variables(template);
         let variables = variables.filter(|(name, _)| !is_session_variable(name));
         let directory = template.in_place.as_ref().map(|in_place| &in_place.directory);
         let files = input_digests(template.files(), &[&template.outputs]);
@@ -179,8 +179,19 @@ fn input_digests<'a>(
     relevant_inputs.map(|input| (input.name.as_str(), &input.file.digest.0[..])).collect()
 }
 
+/// Returns the variables that digests and keys compare: the declared variables and, only for
+/// in-place tasks, the exported variables before them.
+pub fn compared_variables(template: &Template) -> impl Iterator<Item = (&str, &str)> {
+    let declared = template.environment.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let exported = template.in_place.iter().flat_map(|_| template.exported.entries());
+    exported
+        .filter(|(name, _)| template.environment.iter().all(|variable| variable.0 != *name))
+        .filter_map(|(name, value)| Some((name, value?)))
+        .chain(declared)
+}
+
 /// Returns whether an environment variable differs between login sessions, as `SSH_TTY` does.
-/// Digests ignore these variables. An `--in-place` task inherits the whole environment, so its
+/// Digests ignore these variables. An `--in-place` task compares the whole environment, so its
 /// digest would otherwise change with every login.
 pub fn is_session_variable(name: &str) -> bool {
     const NAMES: &str = "_ SHLVL OLDPWD DISPLAY STY KRB5CCNAME GPG_TTY GPG_AGENT_INFO INVOCATION_ID JOURNAL_STREAM SYSTEMD_EXEC_PID \

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use muster_history::paths::local_path;
 use muster_proto::task::{
-    Command, FailureLimit, FileRef, InputKind, OutputLocation, OutputNeed, Template,
-    WHOLE_DIRECTORY,
+    Command, ExportedVariables, FailureLimit, FileRef, InputKind, OutputLocation, OutputNeed,
+    Template, WHOLE_DIRECTORY,
 };
 use muster_proto::{RelPath, os_text};
 use muster_store::glob::{ExcludedPaths, PathPattern, is_pattern};
@@ -25,7 +25,9 @@ use crate::in_place::{DirectoryMarker, MarkerLifetime};
 use crate::input_pattern::{is_input_pattern, matching_paths};
 use crate::sandbox_name::sandbox_name_of;
 use crate::sandbox_path::is_current_dir;
-use crate::task_options::{TaskHosts, TaskOptions, default_category};
+use crate::task_options::{
+    InheritedVariables, TaskHosts, TaskOptions, default_category, select_variables,
+};
 use crate::url_inputs::parse_url;
 
 /// Validated task options, and the template built from them.
@@ -69,6 +71,13 @@ impl CheckedOptions {
             || DirectoryMarker::create(MarkerLifetime::Queue).map(|(_, settings)| settings);
         let in_place = options.in_place.then(create_marker).transpose()?;
         let mut template = options.template(TaskHosts::Others, in_place);
+        if matches!(command, Command::Call(_)) {
+            // A server gets only declared variables, and in place all variables.
+            template.exported = ExportedVariables::default();
+            if options.in_place {
+                template.environment = select_variables(&options.env, InheritedVariables::All);
+            }
+        }
         template.command = command;
         if options.category.is_none() {
             template.category = default_category(program);

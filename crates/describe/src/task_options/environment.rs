@@ -1,10 +1,57 @@
 //! Selects the environment variables that tasks get from this process.
 
+use std::cell::RefCell;
 use std::env;
+use std::ffi::{CStr, c_char};
 
+use muster_history::startup_variables;
 use muster_proto::os_text;
+use muster_proto::task::ExportedVariables;
+use muster_proto::text::secrets::is_secret;
 
-/// Which variables tasks inherit without an explicit `--env`.
+/// Returns this process's variables, except secrets.
+///
+/// A library calls this for every task, so the result is reused until the environment changes.
+pub fn exported_variables() -> ExportedVariables {
+    thread_local! {
+        static LAST: RefCell<(Vec<u8>, ExportedVariables)> = RefCell::default();
+    }
+    LAST.with_borrow_mut(|(last_bytes, exported)| {
+        let bytes = environment_bytes(last_bytes.len());
+        if bytes != *last_bytes || exported.is_absent() {
+            let variables = all_variables();
+            let mut unset_names = startup_variables::read();
+            unset_names.retain(|name| variables.iter().all(|variable| variable.0 != *name));
+            let public = variables.iter().filter(|(name, value)| !is_secret(name, value));
+            *exported = public
+                .map(|(name, value)| (name.as_str(), Some(value.as_str())))
+                .chain(unset_names.iter().map(|name| (name.as_str(), None)))
+                .collect();
+            *last_bytes = bytes;
+        }
+        exported.clone()
+    })
+}
+
+/// Copies the environment with one allocation, where `env::vars_os` needs two for each variable.
+fn environment_bytes(capacity: usize) -> Vec<u8> {
+    unsafe extern "C" {
+        static mut environ: *const *const c_char;
+    }
+    let mut bytes = Vec::with_capacity(capacity);
+    // SAFETY: `environ` is null or a null-terminated array of C strings. As with `getenv`, no other
+    // thread may change the environment meanwhile.
+    unsafe {
+        let mut entry = environ;
+        while !entry.is_null() && !(*entry).is_null() {
+            bytes.extend_from_slice(CStr::from_ptr(*entry).to_bytes_with_nul());
+            entry = entry.add(1);
+        }
+    }
+    bytes
+}
+
+/// Which variables count as declared without an explicit `--env`, secrets included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InheritedVariables {
     None,
@@ -23,11 +70,15 @@ pub fn select_variables(
     options: &[String],
     inherited: InheritedVariables,
 ) -> Vec<(String, String)> {
-    let environment = env::vars_os().map(|(name, value)| {
-        let text = |text: &std::ffi::OsStr| os_text::encode(text.as_encoded_bytes()).into_owned();
-        (text(&name), text(&value))
-    });
-    select(options, inherited, &environment.collect::<Vec<_>>())
+    if options.is_empty() && inherited == InheritedVariables::None {
+        return Vec::new();
+    }
+    select(options, inherited, &all_variables())
+}
+
+fn all_variables() -> Vec<(String, String)> {
+    let text = |text: &std::ffi::OsStr| os_text::encode(text.as_encoded_bytes()).into_owned();
+    env::vars_os().map(|(name, value)| (text(&name), text(&value))).collect()
 }
 
 fn select(

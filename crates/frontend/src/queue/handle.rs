@@ -153,9 +153,16 @@ impl QueueHandle {
             )));
         }
         options.add_files(&mut task)?;
-        self.state.notes.add_submitted(number, options, &task, self.is_private);
+        self.state.notes.add_submitted(number, options, &task);
         super::site_data::find_inputs(self, &mut task)?;
         let mut template = Arc::clone(options.template());
+        if !template.exported.is_absent() {
+            // The caller may reuse its options after it has changed a variable.
+            let exported = muster_describe::task_options::exported_variables();
+            if template.exported != exported {
+                Arc::make_mut(&mut template).exported = exported;
+            }
+        }
         if self.is_private && !(template.features.is_empty() && template.counted.is_empty()) {
             // Drop the required features and named resources. As with `muster run`, workers started
             // by the queue accept every task.

@@ -1,23 +1,22 @@
 //! Gives library users the same notes (warnings) that the CLI prints: files that a task wrote but
-//! did not return, differences between the submitter's and the worker's environment, and summaries
-//! of failures. Notes go to standard error, and the first two kinds appear only once per queue.
+//! did not return, and summaries of failures. Notes go to standard error, and the first kind appears
+//! only once per queue.
 //!
 //! Only tasks from `QueueHandle::submit_with` are covered. Work Queue applications and workflow
 //! engines submit in other ways, and report their own results. The C library never prints anything.
 
 use std::collections::HashMap;
 use std::io::{self, IsTerminal as _, Write as _};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use muster_describe::library::{CheckedOptions, NewTask};
 use muster_describe::syntax::Syntax;
-use muster_history::expected_environment::ExpectedEnvironment;
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task::{Command, WHOLE_DIRECTORY};
 use muster_proto::text::quantity::counted;
 
 use crate::receive::failure_reports::FailureReports;
-use crate::receive::notes::{warn_of_discarded, warn_of_environment};
+use crate::receive::notes::warn_of_discarded;
 
 /// Collects and prints the warnings for one queue.
 #[derive(Debug, Default)]
@@ -29,12 +28,8 @@ struct Notes {
     is_silent: bool,
     /// The unfinished tasks, by their number in this queue.
     open: HashMap<u64, OpenTask>,
-    /// The environment that the last submitted task expects on its worker. The next task usually
-    /// expects the same, and then shares this `Arc`.
-    environment: Arc<ExpectedEnvironment>,
     /// Whether the warning about discarded files (written but not returned) has been printed.
     has_warned_of_discarded: bool,
-    has_warned_of_environment: bool,
     /// The failures since the last summary.
     failures: FailureReports,
     failure_count: u64,
@@ -47,7 +42,6 @@ struct OpenTask {
     /// raised as an exception instead.
     command: Option<Box<str>>,
     returns_whole_directory: bool,
-    environment: Arc<ExpectedEnvironment>,
 }
 
 impl QueueNotes {
@@ -64,32 +58,13 @@ impl QueueNotes {
         self.lock().is_silent
     }
 
-    /// Records a task that is being submitted. If the queue started its own workers, the
-    /// environment is not compared, because those workers inherit the submitter's environment.
-    pub fn add_submitted(
-        &self,
-        number: u64,
-        options: &CheckedOptions,
-        task: &NewTask,
-        has_own_workers: bool,
-    ) {
+    /// Records a task that is being submitted.
+    pub fn add_submitted(&self, number: u64, options: &CheckedOptions, task: &NewTask) {
         if self.is_silent() {
             return;
         }
         let is_call = matches!(options.template().command, Command::Call(_));
-        let environment = if is_call || has_own_workers {
-            ExpectedEnvironment::default()
-        } else {
-            ExpectedEnvironment::of(
-                options.template(),
-                options.options().software.is_some(),
-                &task.command,
-            )
-        };
         let notes = &mut *self.lock();
-        if *notes.environment != environment {
-            notes.environment = Arc::new(environment);
-        }
         let open_task = OpenTask {
             command: (!is_call)
                 .then(|| task.command.join("\0").chars().take(COMMAND_CHARS_MAX).collect()),
@@ -97,7 +72,6 @@ impl QueueNotes {
                 .outputs
                 .iter()
                 .any(|output| output.name == WHOLE_DIRECTORY),
-            environment: Arc::clone(&notes.environment),
         };
         notes.open.insert(number, open_task);
     }
@@ -133,12 +107,6 @@ impl QueueNotes {
             notes.has_warned_of_discarded = true;
             let hint = if task.command.is_none() { " in with_files()" } else { "" };
             print_message(&format!("warning: {warning}{hint}"));
-        }
-        if !notes.has_warned_of_environment
-            && let Some(warning) = warn_of_environment(&task.environment, ran, notes.syntax)
-        {
-            notes.has_warned_of_environment = true;
-            print_message(&format!("warning: {warning}"));
         }
     }
 

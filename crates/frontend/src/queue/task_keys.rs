@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_describe::ensemble::is_session_variable;
+use muster_describe::ensemble::{compared_variables, is_session_variable};
 use muster_describe::task_options::identity_of;
 use muster_proto::submit::SubmitKey;
 use muster_proto::task::{Argv, Command, TaskBody, Template};
@@ -86,7 +86,7 @@ pub(super) fn work_key(task: &PendingTask) -> Option<WorkKey> {
         (is_call || template.in_place.is_some()) && is_session_variable(name)
             || is_call && name == "MUSTER_EXECUTOR"
     };
-    let variables = template.environment.iter().filter(|(name, _)| !is_ignored(name));
+    let variables = compared_variables(template).filter(|(name, _)| !is_ignored(name));
     // The key of a call covers its command, whose pickles differ between processes.
     let (command, argv) =
         if is_call { (&Command::Noop, &Argv::default()) } else { (&template.command, argv) };

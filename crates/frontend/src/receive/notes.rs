@@ -17,7 +17,6 @@ use std::path::PathBuf;
 
 use muster_describe::notes::{RelatedFiles, TaskFacts};
 use muster_describe::syntax::{Syntax, format_list, printable};
-use muster_history::expected_environment::ExpectedEnvironment;
 use muster_history::paths::local_path;
 use muster_proto::outcome::RunResult;
 use muster_proto::task_set::{TaskSet, describe_tasks};
@@ -162,7 +161,7 @@ impl RunNotes {
         let without_bash = (self.without_bash.tasks > 0).then(|| {
             format!(
                 "{} ran in sh instead of bash, which can change the meaning of the command: \
-                 worker {} has no bash, or the worker, its foreman or the master runs an earlier release",
+                 worker {} has no bash",
                 self.without_bash.tasks(),
                 self.without_bash.names()
             )
@@ -213,29 +212,6 @@ impl Occurrences {
     fn names(&self) -> String {
         format_list(&Vec::from_iter(self.names.iter().cloned()))
     }
-}
-
-/// Returns a warning if the task's worker had a different environment.
-pub fn warn_of_environment(
-    expected: &ExpectedEnvironment,
-    run_result: &RunResult,
-    syntax: Syntax,
-) -> Option<String> {
-    let missing = expected.missing_in(run_result).into_iter();
-    let missing = Vec::from_iter(missing.map(|(kind, name)| format!("{kind} {}", printable(name))));
-    let (env_option, software_option) = match syntax {
-        Syntax::CommandLine => ("--env-all", "--software"),
-        Syntax::Python => ("env_all=True", "software="),
-    };
-    (!missing.is_empty()).then(|| {
-        format!(
-            "tasks ran in the environment of worker {}, not with your {}. With a shared disk, \
-             add {env_option} or {}; without one, send a packed environment with {software_option}",
-            printable(&run_result.worker),
-            missing.join(" and "),
-            syntax.in_place()
-        )
-    })
 }
 
 const LOG_EXTENSIONS: [&str; 4] = ["log", "err", "stderr", "errors"];

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use muster_describe::arguments::PlaceholderText;
 use muster_describe::ensemble::{Ensemble, EnsembleSpec, TaskIdentities};
 use muster_history::dirs;
-use muster_history::expected_environment::ExpectedEnvironment;
 use muster_history::records::last_submit::LastSubmit;
 use muster_history::records::run_index::RunIndex;
 use muster_history::records::run_record::RunStart;
@@ -95,15 +94,6 @@ impl RunPlan {
             files: Some(start.directory.clone()).zip(files.flatten()),
             is_foreign_retry: false,
             returns_whole_directory: ensemble.returns_whole_directory(),
-            environment: if start.master.is_empty() {
-                ExpectedEnvironment::default()
-            } else {
-                ExpectedEnvironment::of(
-                    &spec.settings,
-                    spec.options.software.is_some(),
-                    &ensemble.command_of(0),
-                )
-            },
         });
         Ok(RunPlan {
             identities: TaskIdentities::new(spec, &ensemble),

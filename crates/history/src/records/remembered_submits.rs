@@ -10,6 +10,7 @@ use std::env;
 use muster_proto::limits::SUBMIT_NOTE_BYTES_MAX;
 use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::submit::{RowRange, SubmitKey};
+use muster_proto::task::ExportedVariables;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::SubmitRecord;
 use muster_proto::{TaskId, os_text};
@@ -61,15 +62,17 @@ pub struct RememberedSubmit {
 /// The values that a submit's arguments resolved to when the command ran.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubmitContext {
-    /// The tasks' environment variables.
+    /// The variables that the options declared.
     pub environment: Vec<(String, String)>,
+    #[serde(default)]
+    pub exported: ExportedVariables,
     /// The tasks that the `--after...` options selected.
     pub predecessors: Vec<TaskDependency>,
 }
 
 impl RememberedSubmit {
-    /// Builds the signed note for a submit from the current directory. Returns `None` if it would
-    /// be too long.
+    /// Builds the signed note for a submit from the current directory. Leaves out the exported
+    /// variables if the note would be too long, and returns `None` if it still is.
     pub fn note(
         signer: &Signer,
         arguments: &[String],
@@ -78,8 +81,14 @@ impl RememberedSubmit {
     ) -> Option<Vec<u8>> {
         let directory = env::current_dir().ok()?;
         let directory = os_text::encode(directory.as_os_str().as_encoded_bytes());
-        let note = signer.seal(&serde_json::to_vec(&(directory, arguments, table, context)).ok()?);
-        (note.len() <= SUBMIT_NOTE_BYTES_MAX).then_some(note)
+        let seal = |context: &SubmitContext| {
+            let note =
+                signer.seal(&serde_json::to_vec(&(&directory, arguments, table, context)).ok()?);
+            (note.len() <= SUBMIT_NOTE_BYTES_MAX).then_some(note)
+        };
+        seal(context).or_else(|| {
+            seal(&SubmitContext { exported: ExportedVariables::default(), ..context.clone() })
+        })
     }
 
     /// Reads a submit that a master has stored. Returns `None` unless `signer` has signed its note.

@@ -112,9 +112,6 @@ pub struct SubmitDescription {
     /// Whether the submit has `--output .`.
     #[serde(default)]
     pub returns_whole_directory: bool,
-    /// The software environment that was active at submission, and that the tasks may lack.
-    #[serde(default)]
-    pub environment: crate::expected_environment::ExpectedEnvironment,
 }
 
 /// A task's run, and its number in that run.

@@ -93,6 +93,7 @@ fn fixed_options(template: &Template) -> Template {
         // A call's server may name a temporary file of its script.
         command: if is_call { Command::Noop } else { template.command.clone() },
         environment: Vec::new(),
+        exported: muster_proto::task::ExportedVariables::default(),
         inputs: Vec::new(),
         in_place: None,
         software: None,

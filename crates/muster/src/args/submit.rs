@@ -93,6 +93,10 @@ impl SubmitArgs {
             TaskDependency::Common(common) => common.output().is_none(),
             TaskDependency::Each(_) => true,
         });
-        Ok(SubmitContext { environment: spec.settings.environment.clone(), predecessors })
+        Ok(SubmitContext {
+            environment: spec.settings.environment.clone(),
+            exported: spec.settings.exported.clone(),
+            predecessors,
+        })
     }
 }

@@ -292,7 +292,7 @@ pub struct TaskArgs {
     /// name or pattern (PYTHON*) from your environment
     #[arg(long = "env", value_name = "NAME[=VALUE]", value_parser = os_text_parser())]
     environment: Vec<String>,
-    /// Copy all your environment variables to the tasks
+    /// Also send the variables that stay behind by default: secrets, your search paths and HOME
     #[arg(long)]
     env_all: bool,
     /// Shell for a command given as one quoted string, for example zsh or 'bash -o pipefail'

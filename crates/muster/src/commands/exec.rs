@@ -10,7 +10,9 @@ use muster_describe::ensemble::EnsembleSpec;
 use muster_describe::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_describe::syntax::Syntax;
 use muster_describe::task_options::values::{GpuAmount, parse_gpus};
-use muster_describe::task_options::{InheritedVariables, TaskOptions, select_variables};
+use muster_describe::task_options::{
+    InheritedVariables, TaskOptions, exported_variables, select_variables,
+};
 use muster_frontend::places::ResultPlaces;
 use muster_frontend::receive::notes::RunNotes;
 use muster_frontend::run::{Arrival, Run, RunPlan, RunPolicy};
@@ -117,11 +119,7 @@ impl ExecArgs {
             } else {
                 StreamPaths::of_this_process(scratch.path())?
             };
-            let passed_variables = if self.is_remote() && in_place.is_some() {
-                InheritedVariables::All
-            } else {
-                InheritedVariables::None
-            };
+            let exported = self.is_remote().then(exported_variables).unwrap_or_default();
             let mut spec = EnsembleSpec {
                 command: self.command.clone(),
                 is_verbatim: true,
@@ -138,7 +136,8 @@ impl ExecArgs {
                         ..Resources::default()
                     },
                     policy: Policy { wall_max: self.time_limit, ..Policy::default() },
-                    environment: select_variables(&self.environment, passed_variables),
+                    environment: select_variables(&self.environment, InheritedVariables::None),
+                    exported,
                     gpu_share_milli: self.gpus.share_milli,
                     streams: streams.paths.clone(),
                     in_place,

@@ -113,6 +113,9 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
     } else {
         fs::create_dir_all(&projects_dir)
             .map_err(|source| FileError::new(&projects_dir, source))?;
+        if let Err(error) = muster_history::startup_variables::record() {
+            tracing::warn!(%error, "cannot record the names of the exported variables");
+        }
         Some(projects_dir.join(project))
     };
     let listen = wildcard_address(MASTER_PORT);

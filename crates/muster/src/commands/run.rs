@@ -44,7 +44,7 @@ use crate::args::{
 use crate::output::{
     PrintStyle, ProgressPrinter, RunPrinter, StreamFormat, Streams, UnreadPipe,
     hint_at_expanded_input, print_note, print_warnings, report_kept, report_nothing_to_run,
-    run_on_done, warn_of_late_option, warn_of_variables, write_page,
+    run_on_done, warn_of_late_option, write_page,
 };
 use crate::runtime::{Interrupt, runtime};
 
@@ -348,7 +348,6 @@ impl RunArgs {
             (self.tasks.has_table() && !self.is_embedded()).then(|| table_digest(&plan.ensemble));
         print_warnings(warn_of_late_option::<RunArgs>(spec));
         print_warnings(plan.ensemble.take_warnings());
-        print_warnings(warn_of_variables(spec, &plan.ensemble).filter(|_| !self.is_embedded()));
         plan.ensemble.check_outputs_writable(&plan.output_dir)?;
         Ok(plan)
     }

@@ -17,7 +17,7 @@ use crate::args::{RECONNECT_TIMEOUT, format_ranges};
 use crate::error::EarlierMaster;
 use crate::output::{
     UnreadPipe, hint_at_expanded_input, print_note, print_warnings, report_kept,
-    report_nothing_to_run, stdout_error, warn_of_excluded, warn_of_late_option, warn_of_variables,
+    report_nothing_to_run, stdout_error, warn_of_excluded, warn_of_late_option,
 };
 use crate::receive::{People, WaitSelection, Waiter};
 use crate::runtime::runtime;
@@ -37,7 +37,6 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     let context = args.context(&spec, &args.master, &plan.start)?;
     print_warnings(warn_of_late_option::<SubmitArgs>(&spec));
     print_warnings(plan.ensemble.take_warnings());
-    print_warnings(warn_of_variables(&spec, &plan.ensemble));
     plan.ensemble_mut().set_dependencies(
         context.predecessors.iter().cloned().chain(args.after.outputs()).collect(),
     )?;

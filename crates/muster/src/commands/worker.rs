@@ -135,7 +135,7 @@ pub struct WorkerArgs {
         value_parser = parse_file_source
     )]
     file_source: FileSource,
-    /// Pass only PATH, HOME, USER, LOGNAME, LANG, LC_ALL, TZ and SHELL on to tasks, and not the worker's whole environment
+    /// Pass only PATH, HOME, USER, LOGNAME, LANG, LC_ALL, TZ and SHELL on to tasks, and not the worker's whole environment. Tasks still get their submitter's variables
     #[arg(long)]
     clean_env: bool,
     /// Pass all environment variables to tasks, including Muster's own variables

@@ -58,25 +58,6 @@ pub fn warn_of_late_option<Options: clap::Args>(spec: &EnsembleSpec) -> Option<S
     ))
 }
 
-/// Returns a warning if a shell command for remote workers uses an environment variable that is set
-/// here, but is not passed to the tasks.
-pub fn warn_of_variables(spec: &EnsembleSpec, ensemble: &Ensemble) -> Option<String> {
-    // Each host or task sets its own values for these variables.
-    const PER_HOST_VARIABLES: &str =
-        "HOME PATH PWD OLDPWD USER LOGNAME SHELL SHLVL TERM TMPDIR LANG HOST HOSTNAME SCRATCH _";
-    const PER_HOST_PREFIXES: &str = "MUSTER_ WORK_QUEUE_ SLURM_ PBS_ SGE_ LC_ LD_ XDG_ OMP_ CUDA_";
-    let is_missing = |name: &String| {
-        std::env::var_os(name).is_some()
-            && !spec.settings.environment.iter().any(|(passed, _)| passed == name)
-            && !PER_HOST_VARIABLES.split(' ').any(|variable| variable == name)
-            && !PER_HOST_PREFIXES.split(' ').any(|prefix| name.starts_with(prefix))
-    };
-    let name = ensemble.unassigned_variables().into_iter().find(is_missing)?;
-    Some(format!(
-        "${name} is set here, but a task has the environment of its worker: add --env {name}"
-    ))
-}
-
 /// Warns once if data is piped to standard input, because tasks do not read it.
 #[derive(Debug, Default)]
 pub struct UnreadPipe {

@@ -10,9 +10,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use muster_describe::ensemble::{Ensemble, EnsembleTask};
 use muster_describe::syntax::Syntax;
 use muster_frontend::receive::download::TaskStreams;
-use muster_frontend::receive::notes::{
-    RunNotes, UnmatchedPatterns, warn_of_discarded, warn_of_environment,
-};
+use muster_frontend::receive::notes::{RunNotes, UnmatchedPatterns, warn_of_discarded};
 use muster_frontend::run::{DeliveredTask, RunEvent, RunObserver, RunPlan, RunReport};
 use muster_frontend::{StreamContents, to_ranges};
 use muster_history::records::submitted_tasks::SubmitDescription;
@@ -86,7 +84,7 @@ pub struct RunPrinter {
     /// Whether each one-time warning was printed. The first is about files that a task wrote but
     /// did not declare as outputs. The second is about a worker environment that differs from the
     /// user's.
-    has_warned: [bool; 2],
+    has_warned: [bool; 1],
     /// The last byte that was printed since the last flush.
     last_byte: Option<u8>,
 }
@@ -109,7 +107,7 @@ impl RunPrinter {
             unsuccessful: BTreeMap::new(),
             uncounted: TaskSet::default(),
             own_submit: None,
-            has_warned: [false; 2],
+            has_warned: [false; 1],
             has_error: false,
             last_byte: None,
             tally,
@@ -302,17 +300,12 @@ impl RunPrinter {
     fn warn_at_once(&mut self, task: &DeliveredTask<'_>, ran: &RunResult) {
         let submit = task.submit.map(|(_, submit)| submit).or(self.own_submit.as_ref());
         let row = task.row.as_ref().filter(|row| row.ensemble.task_count() > 1);
-        let warnings = [
-            warn_of_discarded(
-                ran,
-                Syntax::CommandLine,
-                submit.is_some_and(|submit| submit.returns_whole_directory),
-                &row.map(|row| row.ensemble.arguments_of(row.position)).unwrap_or_default(),
-            ),
-            submit.and_then(|submit| {
-                warn_of_environment(&submit.environment, ran, Syntax::CommandLine)
-            }),
-        ];
+        let warnings = [warn_of_discarded(
+            ran,
+            Syntax::CommandLine,
+            submit.is_some_and(|submit| submit.returns_whole_directory),
+            &row.map(|row| row.ensemble.arguments_of(row.position)).unwrap_or_default(),
+        )];
         for (warning, has_warned) in warnings.into_iter().zip(&mut self.has_warned) {
             if warning.is_some() && !std::mem::replace(has_warned, true) {
                 self.progress.clear();

@@ -226,7 +226,6 @@ pub(super) mod tests {
             kind_works_here: false,
             failed_in_user_namespace: false,
             has_lost_output: false,
-            environment: [0; 3],
             stored_at: Default::default(),
             killed_processes: muster_proto::task::ThinVec::new(),
             dropped_files: muster_proto::task::ThinVec::new(),

@@ -11,8 +11,8 @@ use std::time::Duration;
 use muster_pool::systems::{CommandInput, CommandLine};
 use muster_proto::text::shell::quote_line;
 
-use super::secrets::is_storage_credential;
 use crate::host::real_program;
+use muster_proto::text::secrets::is_secret;
 
 /// The result of a command that has exited or timed out.
 #[derive(Clone, Debug)]
@@ -58,6 +58,13 @@ pub fn run_command(line: &CommandLine, environment: &BTreeMap<String, String>) -
             }
         }
     }
+}
+
+/// Returns whether a variable gives access to an object store. Jobs must not inherit it.
+fn is_storage_credential(name: &str, value: &str) -> bool {
+    // The prefixes of the variables that rclone's `env_auth` option reads.
+    const PREFIXES: &str = "AWS_ AZURE_ GOOGLE_APPLICATION_ OS_ ST_ OCI_ B2_ QS_";
+    PREFIXES.split(' ').any(|prefix| name.starts_with(prefix)) && is_secret(name, value)
 }
 
 /// Returns the command's exit status, standard output and standard error.

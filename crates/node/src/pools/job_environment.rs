@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use std::{env, fs};
 
 use muster_pool::Definition;
+use muster_proto::text::secrets::{is_proxy, is_secret};
 use muster_proto::text::shell::quote;
 
-use super::{is_job_variable, is_secret};
+use super::is_job_variable;
 use crate::host::is_in_batch_job;
 
 /// Returns a shell script that gives a job the environment variables and umask of this process.
@@ -24,7 +25,9 @@ pub(super) fn export_script(definition: &Definition) -> Option<String> {
         variables.retain(|name, _| !is_job_variable(name));
     }
     variables.retain(|name, value| {
-        is_shell_name(name) && !is_secret(name, value) && !is_host_specific(name)
+        is_shell_name(name)
+            && (is_proxy(name) || !is_secret(name, value))
+            && !is_host_specific(name)
     });
     let mut script = String::new();
     for (name, value) in variables {

@@ -11,7 +11,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 use super::check_abort;
-use crate::pools::is_secret;
+use muster_proto::text::secrets::is_secret;
 
 pub(super) fn rclone() -> Command {
     let mut command = Command::new("rclone");

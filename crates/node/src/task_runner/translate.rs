@@ -4,9 +4,10 @@
 //! A task's environment depends on two distinctions:
 //!
 //! - A worker either belongs to a site, or serves a single user command such as `muster run`.
-//! - A task runs either in a sandbox, or in place. An in-place task brings the environment of the
-//!   user's shell.
+//! - A task runs either in a sandbox, or in place. An in-place task gets few of the worker's
+//!   variables, because it runs the programs of the user's shell.
 
+use std::collections::BTreeMap;
 use std::env;
 use std::ffi::OsString;
 use std::sync::Arc;
@@ -16,13 +17,15 @@ use muster_executor::{
     MissingReason, SharedSpec,
 };
 use muster_proto::outcome::{AttemptEnd, Failure, Loss, ResourceUsage, RunResult};
-use muster_proto::task::{Argv, InputFile};
+use muster_proto::task::{Argv, InputFile, variables};
+use muster_proto::text::secrets::is_secret;
 use muster_proto::{Digest, RelPath, Resources, TaskKey, os_text};
 use muster_worker::{StartExecution, binding};
 use rustix::io::Errno;
 
 use super::OwnedJob;
 use super::parallel_programs::{Launchers, THREAD_COUNTS, remove_launcher};
+use super::variable_owners::{Owner, WorkerFacts};
 use crate::host::without_slurm_links;
 use crate::pools::is_job_variable;
 
@@ -39,6 +42,7 @@ pub struct BaseEnv {
     launchers: Launchers,
     variables: Vec<(String, String)>,
     source: EnvSource,
+    facts: WorkerFacts,
     /// The worker's job, if its tasks span several nodes. They then get the job's variables unchanged.
     pub(super) owned_job: Option<Arc<OwnedJob>>,
     /// The worker's resources, if its tasks together must never exceed them.
@@ -83,7 +87,14 @@ impl BaseEnv {
         if source == EnvSource::Worker && owned_job.is_none() {
             remove_launcher(&mut variables);
         }
-        Self { launchers, variables, source, owned_job, hard_limits: None }
+        Self {
+            launchers,
+            variables,
+            source,
+            facts: WorkerFacts::of_this_process(),
+            owned_job,
+            hard_limits: None,
+        }
     }
 
     /// Limits each task that states no memory or disk space to its cores' share of `limits`.
@@ -229,62 +240,118 @@ pub(super) fn execution_spec(
     execution
 }
 
-/// Merges the worker's variables with the variables that describe the attempt's resources. The
-/// resource variables take precedence, except that an in-place task keeps the values that the user
-/// has set.
+/// Merges the worker's variables, the variables that describe the attempt's resources, and the
+/// variables that the submitter has exported, in rising order of precedence.
 fn environment(start: &StartExecution, base_env: &BaseEnv) -> Vec<(String, String)> {
+    let site_owners = base_env.facts.owners(&start.template);
+    let owner_of =
+        |name: &str| if base_env.belongs_to_site() { site_owners(name) } else { Owner::Submitter };
+    let mut merged = worker_variables(start, base_env, owner_of);
+    add_resource_variables(&mut merged, start, base_env);
+    let exported = &start.template.exported;
+    for (name, value) in exported.entries() {
+        let applies = match owner_of(name) {
+            Owner::Submitter => true,
+            Owner::WorkerIfSet => !merged.contains_key(name),
+            Owner::Worker => false,
+        };
+        let is_of_other_task = ["MUSTER_SITE", "MUSTER_CORES"].contains(&name)
+            || variables::SETTINGS.contains(&name)
+            || is_preset_count(name, |name| exported.get(name).is_some());
+        if let Some(value) = value.filter(|_| applies && !is_of_other_task) {
+            merged.insert(name.to_owned(), value.to_owned());
+        }
+    }
+    // The submitter or this worker may itself run as a task.
+    merged.retain(|name, _| !ATTEMPT_VARIABLES.contains(&name.as_str()));
+    if start.in_place.is_none() {
+        // The inherited working directory does not apply in a sandbox.
+        merged.retain(|name, _| !matches!(name.as_str(), "PWD" | "OLDPWD"));
+    }
+    merged.into_iter().collect()
+}
+
+/// Returns the worker's variables that a task gets, unless its submitter overrides them.
+fn worker_variables(
+    start: &StartExecution,
+    base_env: &BaseEnv,
+    owner_of: impl Fn(&str) -> Owner,
+) -> BTreeMap<String, String> {
+    let template = &start.template;
+    let mut variables = BTreeMap::from_iter(base_env.variables.iter().cloned());
+    let has_exported = !template.exported.is_absent();
+    // Secrets do not travel, so the submitter's environment cannot replace them.
+    let is_own_secret =
+        |name: &str, value: &str| template.submitter.is_none() && is_secret(name, value);
+    if !base_env.belongs_to_site() {
+        // The submitter's present environment replaces the one with which it started this worker.
+        variables.retain(|name, value| {
+            !has_exported || name.starts_with("MUSTER_") || is_own_secret(name, value)
+        });
+    } else if start.in_place.is_some() {
+        let spans_nodes = base_env.owned_job.is_some();
+        let uses_srun_wrapper = base_env.launchers.has_srun() && template.batch_job.is_none();
+        let is_in_job = base_env.launchers.is_in_job && template.batch_job.is_none();
+        variables.retain(|name, value| {
+            name == "MUSTER_SITE"
+                || is_job_variable(name) && (spans_nodes || is_in_job && name != "OMP_NUM_THREADS")
+                || (uses_srun_wrapper || spans_nodes) && name.starts_with("SLURM")
+                || has_exported
+                    && (owner_of(name) != Owner::Submitter || is_own_secret(name, value))
+        });
+    }
+    for (name, value) in template.exported.entries() {
+        if value.is_none() && owner_of(name) == Owner::Submitter && name != "MUSTER_SITE" {
+            variables.remove(name);
+        }
+    }
+    variables
+}
+
+/// Adds the variables that describe the attempt's resources, and limits thread counts to its cores.
+fn add_resource_variables(
+    variables: &mut BTreeMap<String, String>,
+    start: &StartExecution,
+    base_env: &BaseEnv,
+) {
     let Resources { cores_milli, gpus, memory_bytes, disk_bytes } = own_node(start);
-    let spans_nodes = base_env.owned_job.is_some();
     let cores = cores_milli.div_ceil(1_000).max(1).to_string();
-    let resource_variables = [
-        ("MUSTER_CORES", cores.clone()),
+    let mut counts = vec![
         ("CORES", cores.clone()),
-        ("OMP_NUM_THREADS", cores.clone()),
         ("MEMORY", (memory_bytes >> 20).to_string()),
         ("DISK", (disk_bytes >> 20).to_string()),
         ("GPUS", gpus.to_string()),
     ];
-    let mut merged = base_env.variables.clone();
-    if start.in_place.is_none() {
-        // The inherited working directory does not apply in a sandbox.
-        merged.retain(|(name, _)| !matches!(name.as_str(), "PWD" | "OLDPWD"));
-    } else if base_env.belongs_to_site() {
-        // An in-place task brings the user's environment, so keep only the site name and the batch
-        // job's variables.
-        let uses_srun_wrapper = base_env.launchers.has_srun() && start.template.batch_job.is_none();
-        let is_in_job = base_env.launchers.is_in_job && start.template.batch_job.is_none();
-        let describes_job = |name: &str| {
-            is_job_variable(name) && (spans_nodes || is_in_job && name != "OMP_NUM_THREADS")
-        };
-        merged.retain(|(name, _)| {
-            name == "MUSTER_SITE"
-                || describes_job(name)
-                || (uses_srun_wrapper || spans_nodes) && name.starts_with("SLURM")
-        });
+    // The cores of a task that spans nodes belong to its ranks, and not to the threads of each rank.
+    if base_env.owned_job.is_none() {
+        let inherited = THREAD_COUNTS.into_iter().filter(|name| variables.contains_key(*name));
+        counts.extend(inherited.chain(["OMP_NUM_THREADS"]).map(|name| (name, cores.clone())));
     }
-    // Limit inherited thread counts to the task's cores, unless they are the user's own settings.
-    if !spans_nodes && (start.in_place.is_none() || base_env.belongs_to_site()) {
-        let counts = merged.iter_mut().filter(|(name, _)| THREAD_COUNTS.contains(&name.as_str()));
-        counts.for_each(|(_, count)| count.clone_from(&cores));
+    for (name, value) in counts {
+        // A command's own worker has inherited the user's variables, which keep their values.
+        let is_set = |name: &str| variables.contains_key(name);
+        let is_users = !base_env.belongs_to_site()
+            && is_set(name)
+            && (start.in_place.is_some() || start.call.is_none() && !is_preset_count(name, is_set));
+        if !is_users {
+            variables.insert(name.to_owned(), value);
+        }
     }
     for (name, value) in base_env.launchers.defaults(&cores) {
-        if merged.iter().all(|(existing, _)| existing != name) {
-            merged.push((name.to_owned(), value));
-        }
+        variables.entry(name.to_owned()).or_insert(value);
     }
-    // Remove inherited attempt variables, in case this worker itself runs as a task.
-    merged.retain(|(name, _)| !ATTEMPT_VARIABLES.contains(&name.as_str()));
-    // The cores of a task that spans nodes belong to its ranks, and not to the threads of each rank.
-    let is_set = |(name, _): &(&str, String)| !(spans_nodes && *name == "OMP_NUM_THREADS");
-    for (name, value) in resource_variables.into_iter().filter(is_set) {
-        let keeps_user_value = start.in_place.is_some() && !name.starts_with("MUSTER_");
-        match merged.iter_mut().find(|(existing, _)| existing == name) {
-            Some(_) if keeps_user_value => {}
-            Some((_, old_value)) => *old_value = value,
-            None => merged.push((name.to_owned(), value)),
-        }
+    variables.insert("MUSTER_CORES".to_owned(), cores);
+}
+
+/// Returns whether a variable is a count of threads or resources that the user has not chosen,
+/// because a task or batch job around the user's command sets it.
+fn is_preset_count(name: &str, is_set: impl Fn(&str) -> bool) -> bool {
+    if name == "OMP_NUM_THREADS" || THREAD_COUNTS.contains(&name) {
+        name.starts_with("SLURM")
+            || ["MUSTER_CORES", "PBS_JOBID", "_CONDOR_SCRATCH_DIR"].into_iter().any(is_set)
+    } else {
+        ["CORES", "MEMORY", "DISK", "GPUS"].contains(&name) && is_set("MUSTER_CORES")
     }
-    merged
 }
 
 /// Returns the variables that describe the attempt. A function call gets none, because it runs in a
@@ -386,7 +453,6 @@ fn classify(finished: FinishedExecution) -> Option<AttemptEnd> {
         lower_limits: finished.lower_limits.into(),
         interruption: finished.interruption,
         ran_in_bash: finished.ran_in_bash,
-        environment: *muster_transport::host::active_environment::CHECKSUMS,
         killed_processes: finished.killed_processes.into(),
         ..RunResult::without_run(String::new(), result)
     })))

@@ -10,6 +10,8 @@ use muster_pool::{BatchSystem, Definition, Job, JobFiles, JobRequest, job_script
 /// The result of running a job script.
 #[derive(Debug, PartialEq)]
 struct ScriptOutcome {
+    /// The names that the worker is told the prolog has set.
+    variables: Vec<String>,
     /// What the fake worker printed: `$LOADED` and the name of the first directory in `PATH`.
     /// `None` if it did not start.
     worker: Option<String>,
@@ -28,7 +30,7 @@ fn run_job_script(prolog: &str, checks_prolog: bool, has_bash: bool) -> ScriptOu
     fs::write(path("setup"), "false\nexport LOADED=setup\n[ -f absent ] && . ./absent\n")
         .expect("test IO succeeds");
     // The fake worker.
-    fs::write(path("muster"), "#!/bin/sh\nfirst=${PATH%%:*}\necho \"$LOADED ${first##*/}\"\n")
+    fs::write(path("muster"), "#!/bin/sh\nfirst=${PATH%%:*}\necho $MUSTER_PROLOG_VARIABLES\necho \"$LOADED ${first##*/}\"\n")
         .expect("test IO succeeds");
     fs::set_permissions(path("muster"), fs::Permissions::from_mode(0o755))
         .expect("test IO succeeds");
@@ -71,6 +73,13 @@ fn run_job_script(prolog: &str, checks_prolog: bool, has_bash: bool) -> ScriptOu
     let stdout = String::from_utf8(output.stdout).expect("test IO succeeds");
     ScriptOutcome {
         worker: stdout.lines().last().map(str::to_owned),
+        variables: stdout
+            .lines()
+            .nth_back(1)
+            .unwrap_or_default()
+            .split(' ')
+            .map(str::to_owned)
+            .collect(),
         failure: prolog_failure(&String::from_utf8(output.stderr).expect("test IO succeeds"))
             .map(str::to_owned),
     }
@@ -79,10 +88,17 @@ fn run_job_script(prolog: &str, checks_prolog: bool, has_bash: bool) -> ScriptOu
 #[test]
 fn prolog_sees_login_shell_functions_and_the_inherited_path() {
     let outcome = run_job_script("module load gromacs", true, true);
-    assert_eq!(
-        outcome,
-        ScriptOutcome { worker: Some("gromacs inherited".to_owned()), failure: None }
-    );
+    assert_eq!((outcome.worker.as_deref(), outcome.failure), (Some("gromacs inherited"), None));
+}
+
+#[test]
+fn worker_learns_which_variables_the_prolog_has_set() {
+    for has_bash in [true, false] {
+        let prolog = "echo export LOADED'='x > file; . ./file; export HOME=$HOME";
+        let variables = run_job_script(prolog, true, has_bash).variables;
+        let is_named = |name: &str| variables.iter().any(|variable| variable == name);
+        assert_eq!(["LOADED", "HOME", "PATH"].map(is_named), [true, true, false], "{variables:?}");
+    }
 }
 
 #[test]

@@ -282,7 +282,6 @@ impl From<RunResult> for Arc<model::RunResult> {
             kind_works_here: false,
             failed_in_user_namespace: false,
             has_lost_output: false,
-            environment: [0; 3],
             stored_at: Default::default(),
         })
     }

@@ -20,6 +20,20 @@ pub const GPU_SHARE: &str = "MUSTER_GPU_SHARE";
 pub const BATCH_JOB: &str = "MUSTER_BATCH_JOB";
 /// The file in which a worker keeps the current time limit of such a job. Set by the worker.
 pub const TIME_LIMIT_FILE: &str = "MUSTER_TIME_LIMIT_FILE";
+/// The names of the variables that a pool's prolog has set, separated by spaces. The job script
+/// passes them to the worker.
+pub const PROLOG_VARIABLES: &str = "MUSTER_PROLOG_VARIABLES";
+/// The variables above that describe one task, so that a task that it submits must not inherit them.
+pub const SETTINGS: [&str; 8] = [
+    SUBMITTER,
+    KEEP_FAILED,
+    FEATURES,
+    ALLOCATION,
+    SPECULATION,
+    GPU_SHARE,
+    BATCH_JOB,
+    TIME_LIMIT_FILE,
+];
 
 impl Template {
     /// Returns the user's environment variables plus the settings variables above, which the user

@@ -147,7 +147,7 @@ class Task(_files.Maker):
         as ``node[01-04],login2``.
     :param env: Additional environment variables. Give a mapping, or names and patterns such as
         ``"PYTHON*"`` to copy variables from this process.
-    :param env_all: Copy all environment variables from this process.
+    :param env_all: Also send the variables that stay behind by default: secrets, search paths and HOME.
     :param after: Tasks that must succeed first. If any of them fails, this task fails with the
         status ``dependency``.
     :param after_end: Tasks that must end first, whatever their outcome.

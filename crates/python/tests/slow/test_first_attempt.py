@@ -155,15 +155,13 @@ def test_by_products_of_one_name_leave_no_copies_and_are_not_lost():
     assert "all tasks are done" in shell(f"muster run --resume-changed {line}").stderr
 
 
-@pytest.mark.parametrize("variable", ["VIRTUAL_ENV", "CONDA_PREFIX", "LOADEDMODULES"])
-def test_another_environment_is_named_once(variable, monkeypatch):
-    monkeypatch.setenv(variable, "/old")
-    library = shlex.join([sys.executable, "-c", "import muster; muster.map('true {x}', x=[1, 2], on='lab')"])
-    with running_site():
-        assert shell("muster run -q --on lab true ::: 1 2").stderr == ""
-        for line in "muster run -q --on lab true ::: 1 2", "muster submit true ::: 1 2; muster wait here", library:
-            assert shell(f"{variable}=/new {line}").stderr.count("/new") == 1
-        assert shell(f"{variable}=/new muster run -q --on lab --env-all true").stderr == ""
+def test_libraries_send_the_present_variables(monkeypatch):
+    monkeypatch.setenv("DT", "1")
+    with running_site(), muster.connect("lab") as queue:
+        for value in "2", "3":
+            monkeypatch.setenv("DT", value)
+            assert queue.wait_for(queue.submit("echo $DT")).stdout == f"{value}\n"
+            assert [result.stdout for result in muster.map("echo $DT {x}", x=["a"], on="lab")] == [f"{value} a\n"]
 
 
 def test_calls_run_in_place_or_name_their_discarded_files(capfd):

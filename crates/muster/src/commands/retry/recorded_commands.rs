@@ -51,18 +51,20 @@ impl<'a> RecordedCommands<'a> {
         spec: &EnsembleSpec,
         reading: Reading<'_>,
     ) -> Result<Option<SubmitContext>, CommandError> {
+        let current = |predecessors| SubmitContext {
+            environment: spec.settings.environment.clone(),
+            exported: spec.settings.exported.clone(),
+            predecessors,
+        };
         Ok(match (&submit.context, reading) {
             (Some(context), _) => Some(context.clone()),
-            (None, Reading::Files) => Some(SubmitContext {
-                environment: spec.settings.environment.clone(),
-                predecessors: Vec::new(),
-            }),
+            (None, Reading::Files) => Some(current(Vec::new())),
             // A `muster run` does not record its environment, so it gets the current one.
             (None, Reading::Tasks { .. }) if submit.is_run => {
                 let is_from_option = |dependency: &TaskDependency| matches!(dependency, TaskDependency::Common(common) if common.output().is_some());
                 let mut predecessors = submit.dependencies.clone();
                 predecessors.retain(|dependency| !is_from_option(dependency));
-                Some(SubmitContext { environment: spec.settings.environment.clone(), predecessors })
+                Some(current(predecessors))
             }
             // Releases before wire version 9 did not record the context. Recompute it from the
             // arguments, unless that could give a different answer now: `--env NAME` would copy
@@ -97,6 +99,9 @@ impl RetryCommand for RecordedCommands<'_> {
             return Ok(None);
         };
         spec.settings.environment.clone_from(&context.environment);
+        if !context.exported.is_absent() {
+            spec.settings.exported.clone_from(&context.exported);
+        }
         if let Reading::Tasks { changes, .. } = reading {
             changes.apply(&mut spec.settings);
             spec.row_options.retain(|(option, _)| !option.is_replaced_by(&changes));
