@@ -8,8 +8,9 @@
 //!    million tasks need no more memory than their lists.
 //! 2. `braces` decides for each pair of braces whether it is a placeholder. `argument_part` and
 //!    `edit` compute the values of placeholders.
-//! 3. `command_pattern` substitutes the values into the command. `script` parses the parts that a
-//!    shell runs, and `script_variables` keeps the shell from splitting an argument.
+//! 3. `command_pattern` substitutes the values into the command. [`muster_proto::text::script`]
+//!    parses the parts that a shell runs, and `script_variables` keeps the shell from splitting an
+//!    argument.
 //! 4. `notation` reports commands that GNU parallel would interpret differently.
 //!
 //! The module performs no IO. The caller provides the function that reads files.
@@ -24,7 +25,6 @@ mod error;
 mod notation;
 mod placeholders;
 mod row_order;
-mod script;
 mod script_variables;
 mod script_words;
 mod shell_line;

@@ -200,7 +200,7 @@ impl Search<'_, '_> {
     /// them.
     fn add_word(&mut self, original: &CommandWord, word: &CommandWord) {
         let exists = || self.finder.entries.contains(&word.text);
-        if word.is_overwritten && exists() && (self.declarations.outputs)().covers(&word.text) {
+        if word.is_overwritten() && exists() && (self.declarations.outputs)().covers(&word.text) {
             // The file follows `>` and is a declared output, so the local copy is an old result.
             return;
         }

@@ -13,5 +13,6 @@ pub mod missing_part;
 mod note_text;
 pub mod quantity;
 pub mod secrets;
+pub mod script;
 pub mod shell;
 mod wait_text;

@@ -6,8 +6,9 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use super::script::{Script, Word, WordPart};
-use super::script_words::{CommandWord, expand, text_of};
+use muster_proto::text::script::{Script, Word, WordPart, text_of};
+
+use super::script_words::{CommandWord, expand};
 
 /// A shell word after its placeholders and variables have been substituted.
 type Value = Vec<WordPart>;
@@ -226,7 +227,6 @@ const VALUE_LENGTH_MAX: usize = 4_096;
 mod tests {
     use std::process::Command;
 
-    use super::super::script::Token;
     use super::*;
 
     #[test]
@@ -251,7 +251,7 @@ mod tests {
                     format!("{start}; {print}")
                 };
                 let output = Command::new("bash").args(["-c", &line]).output().unwrap();
-                let script = Script::read(&Vec::from_iter(line.chars().map(Token::Character)));
+                let script = Script::parse(&line);
 
                 let actual = assigned_words(&script, &[]).into_iter().map(|word| word.text);
 
@@ -265,7 +265,7 @@ mod tests {
     #[test]
     fn unknown_variables_expand_to_no_words() {
         let line = "a=x; a=$(date); cat $a.txt $HOME/x ${a:-y} $1 $";
-        let script = Script::read(&Vec::from_iter(line.chars().map(Token::Character)));
+        let script = Script::parse(line);
         assert_eq!(assigned_words(&script, &[]), []);
     }
 }

@@ -6,14 +6,16 @@
 
 use std::collections::BTreeSet;
 
+use muster_proto::text::script::{Context, Script, Token, Word, WordPart};
+use muster_proto::text::shell::script_positions;
+
 use super::InvalidArguments;
 use super::argument_part::ArgumentPart;
 use super::assigned_words::{assigned_words, read_computed};
 use super::placeholders::{Piece, Placeholder, PlaceholderText, Position};
-use super::script::{Context, Script, Token, Word, WordPart};
 use super::script_variables::{Dialect, Variables, check_value};
 use super::script_words::{CommandWord, expand, with_inner_scripts, words_of_text};
-use super::shell_line::{Shell, script_positions};
+use super::shell_line::Shell;
 use super::sources::{ArgumentSources, Row};
 
 /// A command with placeholders. Substituted arguments are never split or interpreted by a shell.
@@ -200,7 +202,7 @@ impl CommandPattern {
         let mut words = Vec::new();
         for (position, word) in self.words.iter().enumerate() {
             if let Some(script) = &word.script {
-                let shared = script.words.iter().filter(|word| !has_placeholder(word));
+                let shared = script.words.iter().filter(|word| !word.has_placeholder());
                 let shared = shared.flat_map(|word| expand(word, script, &[]));
                 let shared = shared.chain(assigned_words(script, &[]));
                 // 1 is the nesting depth: this is the outermost script.
@@ -213,6 +215,24 @@ impl CommandPattern {
             }
         }
         words
+    }
+
+    /// Returns all words of the command of `row`, splitting scripts into their words. They are in
+    /// order, except that a script's nested scripts and the words with variables follow that script.
+    pub fn all_words(&self, row: &Row) -> Vec<CommandWord> {
+        let words_of = |word: &PatternWord| match &word.script {
+            None => word.fill_words(row).into_iter().map(CommandWord::literal).collect(),
+            Some(_) if word.text.only_placeholder().is_some() => {
+                words_of_text(&word.text.fill(row), 1)
+            }
+            Some(script) => {
+                let values = word.text.placeholders().map(|placeholder| placeholder.values(row));
+                let values = Vec::from_iter(values);
+                let words = script.words.iter().flat_map(|word| expand(word, script, &values));
+                with_inner_scripts(words.chain(assigned_words(script, &values)).collect(), 1)
+            }
+        };
+        self.words.iter().flat_map(words_of).collect()
     }
 
     /// Returns the words that depend on the row, splitting scripts into their words.
@@ -269,7 +289,7 @@ impl PatternWord {
             self.text.placeholders().map(|placeholder| placeholder.values(row)).collect();
         let mut words = Vec::new();
         for (position, word) in script.words.iter().enumerate() {
-            if !has_placeholder(word) {
+            if !word.has_placeholder() {
                 continue;
             }
             let expanded = expand(word, script, &values);
@@ -293,10 +313,6 @@ impl PatternWord {
         words.extend(assigned.filter(|word| !shared.contains(word)));
         words
     }
-}
-
-fn has_placeholder(word: &Word) -> bool {
-    (word.parts.iter()).any(|part| matches!(part, WordPart::Placeholder(_)))
 }
 
 fn read_script(text: &PlaceholderText) -> Script {

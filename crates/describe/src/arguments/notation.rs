@@ -6,12 +6,12 @@
 //! may have been meant as a placeholder, the parser records a `Doubt`, which is judged here.
 
 use muster_proto::text::quantity::counted;
+use muster_proto::text::script::{Word, WordPart};
 
 use super::braces::Doubt;
 use super::command_pattern::{CommandPattern, PatternWord};
 use super::error::InvalidArguments;
 use super::placeholders::{Piece, Placeholder, PlaceholderText};
-use super::script::{Word, WordPart};
 use super::sources::ArgumentSources;
 
 /// Checks the placeholders in a command and in its option values, and returns any warnings.

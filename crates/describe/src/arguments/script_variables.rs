@@ -8,10 +8,10 @@
 //! The generated text must stay stable, because it is stored in job logs and hashed into task
 //! digests.
 
+use muster_proto::text::script::Context;
 use muster_proto::text::shell::single_quote;
 
 use super::InvalidArguments;
-use super::script::Context;
 
 /// The language of a shell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,7 +116,8 @@ fn needs_no_quotes(value: &str) -> bool {
 mod tests {
     use std::process::Command;
 
-    use super::super::script::{Script, Token};
+    use muster_proto::text::script::{Script, Token};
+
     use super::*;
 
     /// Parses a script in which `@` is a placeholder.

@@ -2,10 +2,12 @@
 //! name can be found and uploaded.
 
 use muster_proto::os_text;
+use muster_proto::text::script::{
+    Context, Redirection, SCRIPT_DEPTH_MAX, Script, Word, WordPart, text_of,
+};
+use muster_proto::text::shell::script_positions;
 
 use super::assigned_words::assigned_words;
-use super::script::{Context, Script, Token, Word, WordPart};
-use super::shell_line::script_positions;
 
 /// A word of a command after the shell has removed its quotes and expanded its braces.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,21 +15,28 @@ pub struct CommandWord {
     pub text: String,
     /// The word as a glob pattern, if it has wildcards outside quotes.
     pub pattern: Option<String>,
-    /// Whether the word follows `>`, which truncates the named file.
-    pub is_overwritten: bool,
+    /// The redirection whose target the word is.
+    pub redirection: Option<Redirection>,
+    /// Whether the word is the first one of a command in a script.
+    pub begins_command: bool,
 }
 
 impl CommandWord {
     /// Creates a word that is not subject to shell expansion.
     pub(crate) fn literal(text: String) -> CommandWord {
-        CommandWord { text, pattern: None, is_overwritten: false }
+        CommandWord { text, pattern: None, redirection: None, begins_command: false }
+    }
+
+    /// Returns whether the word follows `>`, which truncates the named file.
+    pub fn is_overwritten(&self) -> bool {
+        matches!(self.redirection, Some(Redirection::Overwrite | Redirection::OverwriteWithErrors))
     }
 }
 
 /// Returns the words of a script that has no placeholders, including the words of nested scripts.
 /// `depth` is the script's own nesting depth, which is 1 for the outermost script.
 pub(super) fn words_of_text(text: &str, depth: u32) -> Vec<CommandWord> {
-    let script = Script::read(&Vec::from_iter(text.chars().map(Token::Character)));
+    let script = Script::parse(text);
     let words = script.words.iter();
     let words = words.flat_map(|word| expand(word, &script, &[]));
     with_inner_scripts(words.chain(assigned_words(&script, &[])).collect(), depth)
@@ -96,16 +105,9 @@ fn to_command_word(parts: &[WordPart], word: &Word) -> CommandWord {
     CommandWord {
         text: text_of(parts),
         pattern: is_pattern.then_some(pattern),
-        is_overwritten: word.is_overwritten,
+        redirection: word.redirection,
+        begins_command: word.begins_command,
     }
-}
-
-pub(super) fn text_of(parts: &[WordPart]) -> String {
-    let character = |part: &WordPart| match part {
-        WordPart::Bare(character) | WordPart::Quoted(character) => Some(*character),
-        WordPart::Placeholder(_) => None,
-    };
-    parts.iter().filter_map(character).collect()
 }
 
 /// Expands `{a,b}` and `{1..3}`, up to [`EXPANSIONS_MAX`] steps.
@@ -177,5 +179,3 @@ fn expand_sequence(text: &str) -> Option<Vec<Vec<WordPart>>> {
 /// The maximum number of brace expansion steps per word. If a word needs more steps, the files that
 /// its remaining expansions name are not uploaded.
 const EXPANSIONS_MAX: usize = 20_000;
-/// Maximum depth to which nested scripts are parsed.
-const SCRIPT_DEPTH_MAX: u32 = 3;

@@ -1,6 +1,8 @@
 //! Recognises shell code in a task's command, and selects the shell that runs it. Shell code is
 //! either the whole command (a shell line, such as `'sort {} | uniq'`) or the script after `sh -c`.
 
+use muster_proto::text::shell::is_posix_shell;
+
 use super::script_variables::Dialect;
 
 /// The shell that runs a shell command.
@@ -57,45 +59,6 @@ pub fn is_shell_line(word: &str) -> bool {
     word.trim().contains(is_special)
 }
 
-/// Returns the positions of scripts in a command: `TEXT` in each `sh OPTIONS -c TEXT`.
-pub(super) fn script_positions(arguments: &[impl AsRef<str>]) -> Vec<usize> {
-    let shells = (0..arguments.len()).filter(|index| is_posix_shell(arguments[*index].as_ref()));
-    shells.filter_map(|index| find_script_operand(arguments, index)).collect()
-}
-
-/// Returns the index of the script, if the shell at index `shell` is called with `-c`.
-fn find_script_operand(arguments: &[impl AsRef<str>], shell: usize) -> Option<usize> {
-    let mut index = shell + 1;
-    let mut has_c_option = false;
-    loop {
-        let word = arguments.get(index)?.as_ref();
-        let letters = word.strip_prefix(['-', '+']);
-        let letters = letters.filter(|letters| {
-            letters.chars().all(|letter| letter.is_alphanumeric() || letter == '-')
-        });
-        // Skip each option and its values; the script is the first other argument. `letters` lacks
-        // the leading `-`, so `"-"` means `--` and `"-rcfile"` means `--rcfile FILE`.
-        index += match letters {
-            None => return has_c_option.then_some(index),
-            Some("" | "-") => {
-                return Some(index + 1).filter(|index| has_c_option && *index < arguments.len());
-            }
-            Some("-rcfile" | "-init-file") => 2,
-            Some(long) if long.starts_with('-') => 1,
-            Some(letters) => {
-                has_c_option |= letters.contains('c');
-                // Skip one more argument for each `o` or `O`, which takes an option name.
-                1 + letters.matches(['o', 'O']).count()
-            }
-        };
-    }
-}
-
-fn is_posix_shell(program: &str) -> bool {
-    const SHELLS: [&str; 9] = ["sh", "bash", "dash", "ksh", "ksh93", "mksh", "zsh", "ash", "yash"];
-    SHELLS.contains(&base_name(program))
-}
-
 fn base_name(program: &str) -> &str {
     program.rsplit('/').next().unwrap_or(program)
 }
@@ -108,23 +71,5 @@ mod tests {
     fn shell_commands_are_distinguished_from_program_names() {
         assert!(["gzip -k {}", "cat<x", "A=1 prog"].into_iter().all(is_shell_line));
         assert!(!["gzip", "./a.out"].into_iter().any(is_shell_line));
-    }
-
-    #[test]
-    fn script_is_found_after_shell_options() {
-        for (command, script_index) in [
-            ("sh -c S", Some(2)),
-            ("bash -euo pipefail -c S x", Some(4)),
-            ("bash -l -c S", Some(3)),
-            ("/bin/bash --login -O extglob +o posix -ce S", Some(7)),
-            ("env A=1 bash --rcfile r -c -e -- S", Some(8)),
-            ("bash -oc pipefail S", Some(3)),
-            ("bash script.sh -c x", None),
-            ("bash --norc script.sh", None),
-            ("bash -c", None),
-        ] {
-            let arguments: Vec<&str> = command.split(' ').collect();
-            assert_eq!(script_positions(&arguments).pop(), script_index, "{command}");
-        }
     }
 }

@@ -9,22 +9,16 @@ use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt;
 
 use muster_history::paths::local_path;
+use muster_proto::text::script::Redirection;
 
 use super::Ensemble;
+use crate::arguments::{CommandWord, Row};
 
 impl Ensemble {
     /// Returns the targets of all `>` redirections in the first `CHECKED_ROWS_MAX` commands.
     pub(crate) fn redirected_paths(&self) -> BTreeSet<String> {
-        let mut paths = BTreeSet::new();
-        for row in self.first_rows() {
-            let line = self.command_pattern.fill(&row).join(" ").replace(['\'', '"'], "");
-            let targets = line
-                .split('>')
-                .skip(1)
-                .filter_map(|rest| rest.trim_start().split([' ', ';', '&', '|', ')']).next());
-            paths.extend(targets.map(str::to_owned));
-        }
-        paths
+        let words = self.first_rows().flat_map(|row| self.command_pattern.all_words(&row));
+        words.filter(is_written).map(|word| word.text).collect()
     }
 
     /// Returns the non-empty declared outputs to which the task at `position` appends with `>>`. A
@@ -34,24 +28,17 @@ impl Ensemble {
     /// -f out; ./solve >> out`. The list is empty for a task with checkpoints, which is meant to
     /// continue its outputs.
     pub fn appended_outputs(&self, position: u64) -> Vec<String> {
-        if self.settings.checkpoint || !self.command.iter().any(|word| word.contains(">>")) {
+        if self.settings.checkpoint || !self.has_outputs() {
             return Vec::new();
         }
-        let line = self.given_command_of(position).join(" ").replace(['\'', '"'], "");
-        let is_separator = |letter: char| letter.is_whitespace() || ";&|<>()".contains(letter);
-        let targets = line.match_indices(">>").filter_map(|(offset, operator)| {
-            let before = &line[..offset];
-            let after = &line[offset + operator.len()..];
-            let target = after.trim_start().split(is_separator).next()?;
-            let is_first_mention = before.split(is_separator).all(|word| word != target);
-            is_first_mention.then_some(target)
-        });
+        let mut mentioned = BTreeSet::new();
+        let is_first_mention = |word: &CommandWord| mentioned.insert(word.text.clone());
         let has_contents =
-            |path: &&str| local_path(path).metadata().is_ok_and(|file| file.len() > 0);
-        targets
-            .filter(|path| self.is_declared_output(path))
-            .filter(has_contents)
-            .map(str::to_owned)
+            |path: &String| local_path(path).metadata().is_ok_and(|file| file.len() > 0);
+        (self.words_at(position).into_iter().filter(is_first_mention))
+            .filter(|word| word.redirection == Some(Redirection::Append))
+            .map(|word| word.text)
+            .filter(|path| self.is_declared_output(path) && has_contents(path))
             .collect()
     }
 
@@ -64,39 +51,34 @@ impl Ensemble {
         self.declared_outputs().has_name(path)
     }
 
-    /// Returns whether the task at `position` redirects to `path` with `operator`, such as `>>`.
-    pub fn redirects(&self, position: u64, operator: &str, path: &str) -> bool {
-        let line = self.given_command_of(position).join(" ").replace(['\'', '"'], "");
-        let mut targets =
-            line.split(operator).skip(1).map(|rest| rest.trim_start().trim_start_matches("./"));
-        let is_path_character = |next: char| next.is_alphanumeric() || "._-/".contains(next);
-        // After `cd dir`, the command refers to `dir/out` as `out`.
-        let cd_target = self.entered_directory(position);
-        let path_after_cd = cd_target.and_then(|(directory, _)| {
-            path.strip_prefix(directory.trim_start_matches("./").trim_end_matches('/'))?
-                .strip_prefix('/')
+    /// Returns the files to which the task at `position` redirects, each with its redirection. After
+    /// `cd dir`, the target `out` is listed both as `out` and as `dir/out`.
+    pub fn redirections(&self, position: u64) -> Vec<(String, Redirection)> {
+        let words = self.words_at(position);
+        let entered = split_at_cd(&words);
+        let after_cd = entered.into_iter().flat_map(|(directory, rest)| {
+            let directory = directory.trim_end_matches('/');
+            rest.iter().map(move |word| (format!("{directory}/"), word))
         });
-        // Match whole paths only: `out` must not match the target `out.txt`.
-        targets.any(|target| {
-            [path]
-                .into_iter()
-                .chain(path_after_cd)
-                .filter_map(|path| target.strip_prefix(path))
-                .any(|rest| !rest.starts_with(is_path_character))
-        })
+        let words = words.iter().map(|word| (String::new(), word)).chain(after_cd);
+        let target = |(prefix, word): (String, &CommandWord)| {
+            let redirection = word.redirection.filter(|_| is_written(word))?;
+            let path = [&prefix, &word.text].map(|part| part.trim_start_matches("./")).concat();
+            Some((path, redirection))
+        };
+        words.filter_map(target).collect()
     }
 
     /// Returns the directory of the first `cd` in a task's command, and the rest of the command's
     /// words up to the next `cd`.
-    pub(crate) fn entered_directory(&self, position: u64) -> Option<(String, Vec<String>)> {
-        let line = self.given_command_of(position).join(" ").replace(['\'', '"'], "");
-        let words = line.split(|letter: char| letter.is_whitespace() || ";&|<>()".contains(letter));
-        let mut rest = words
-            .filter(|word| !word.is_empty())
-            .skip_while(|word| *word != "cd")
-            .skip(1)
-            .map(str::to_owned);
-        Some((rest.next()?, rest.take_while(|word| word != "cd").collect()))
+    pub(crate) fn entered_directory(&self, position: u64) -> Option<(String, Vec<CommandWord>)> {
+        let words = self.words_at(position);
+        split_at_cd(&words).map(|(directory, rest)| (directory.to_owned(), rest.to_vec()))
+    }
+
+    fn words_at(&self, position: u64) -> Vec<CommandWord> {
+        let row = self.sources.row(position);
+        row.map_or_else(Vec::new, |row| self.command_pattern.all_words(&row))
     }
 
     /// Returns whether `path` is executable, or is a script that the command passes to an
@@ -109,15 +91,12 @@ impl Ensemble {
                     character.is_ascii_digit() || character == '.'
                 }))
             };
-        let words = self
-            .command
-            .iter()
-            .flat_map(|word| word.split(|c: char| c.is_whitespace() || ";&|<>()'\"".contains(c)));
-        let words = Vec::from_iter(words.filter(|word| !word.is_empty() && !word.starts_with('-')));
+        let mut words = self.command_pattern.all_words(&Row::empty());
+        words.retain(|word| !word.text.starts_with('-'));
         local_path(path)
             .metadata()
             .is_ok_and(|metadata| metadata.is_file() && metadata.mode() & 0o111 != 0)
-            || words.windows(2).any(|pair| is_interpreter(pair[0]) && pair[1] == path)
+            || words.windows(2).any(|pair| is_interpreter(&pair[0].text) && pair[1].text == path)
     }
 
     /// Returns what the command takes from the user's environment. The key `$NAME` has the value of
@@ -151,6 +130,17 @@ impl Ensemble {
         }
         values
     }
+}
+
+fn is_written(word: &CommandWord) -> bool {
+    word.redirection.is_some_and(|redirection| redirection != Redirection::Read)
+}
+
+/// Returns the operand of the first `cd`, and the words from there to the next `cd`.
+fn split_at_cd(words: &[CommandWord]) -> Option<(&str, &[CommandWord])> {
+    let (directory, rest) = words.split(|word| word.text == "cd").nth(1)?.split_first()?;
+    // An operand that is known only at run time is missing from the words.
+    (!directory.begins_command).then_some((&directory.text, rest))
 }
 
 const INTERPRETERS: [&str; 11] =

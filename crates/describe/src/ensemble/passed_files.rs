@@ -346,7 +346,7 @@ impl Ensemble {
             return Ok(Vec::new());
         }
         let mut outputs_by_path: BTreeMap<String, Output> = BTreeMap::new();
-        for word in collect_words().iter().filter(|word| !word.is_overwritten) {
+        for word in collect_words().iter().filter(|word| !word.is_overwritten()) {
             // Later matches overwrite earlier ones. Iterate in reverse, so that the first index
             // (the task's own predecessor) wins.
             for index in indexes.iter().rev() {

@@ -17,6 +17,7 @@ use muster_history::records::run_record::RunStart;
 use muster_history::sent_files::SentFiles;
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::task::OutputLocation;
+use muster_proto::text::script::Redirection;
 use muster_store::glob::{ExcludedPaths, is_pattern};
 
 use super::{Ensemble, PlannedInput};
@@ -326,9 +327,9 @@ impl Ensemble {
             let path = path.parent()?.canonicalize().ok()?.join(path.file_name()?);
             (!path.is_dir()).then(|| text_of(path))
         };
-        let parent_paths = words.iter().filter_map(|word| word.rsplit('=').next()).filter(|word| {
-            word.starts_with("../") && !is_pattern(word) && !self.redirects(position, ">>", word)
-        });
+        let words = words.iter().filter(|word| word.redirection != Some(Redirection::Append));
+        let paths = words.filter_map(|word| word.text.rsplit('=').next());
+        let parent_paths = paths.filter(|path| path.starts_with("../") && !is_pattern(path));
         Some(parent_paths.filter_map(resolve).collect())
     }
 

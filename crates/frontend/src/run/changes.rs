@@ -30,6 +30,7 @@ use muster_history::records::run_record::{RunStart, TaskEntry};
 use muster_proto::Digest;
 use muster_proto::earlier_work::EarlierTask;
 use muster_proto::task_set::TaskSet;
+use muster_proto::text::script::Redirection;
 
 use super::legacy::OldVersions;
 use super::{ResumeNotes, RunPlan};
@@ -159,7 +160,7 @@ impl<'a> Comparison<'a> {
         // Logs are not checked. In a run with only one task, the target of `>>` counts as a log
         // unless it is a declared output.
         let is_log = |path: &str| {
-            self.redirects(position, ">>", path)
+            self.redirection_to(position, path) == Some(Redirection::Append)
                 && self.start.is_single
                 && !self.ensemble.has_output_named(path)
         };
@@ -345,7 +346,7 @@ impl<'a> Comparison<'a> {
             write.touch == Touch::Written || write.touch == Touch::Changed && was_result
         }) || self.ensemble.has_output_named(path) && !self.start.locate(path).is_dir()
             || (self.start.is_in_place || path.starts_with('/'))
-                && self.redirects(task.position, ">", path)
+                && self.redirection_to(task.position, path).is_some()
     }
 
     /// Returns whether a changed file makes a task outdated.
@@ -362,7 +363,7 @@ impl<'a> Comparison<'a> {
         let mut matching_writes = writes
             .iter()
             .filter(|write| [input.fingerprint, UNCOMPARED].contains(&write.fingerprint));
-        let is_redirected = input.is_in_place && self.redirects(task.position, ">", path);
+        let is_redirected = input.is_in_place && self.redirection_to(task.position, path).is_some();
         if self.is_result(task, path)
             && (task.outcome.is_some() || input.is_in_place || !writes.is_empty())
             || is_redirected
@@ -441,11 +442,13 @@ impl<'a> Comparison<'a> {
             && task.outcome.is_none_or(|outcome| write.tasks[0] < outcome.task)
     }
 
-    /// Returns whether the task's command redirects to `path` with `operator`, such as `>`.
-    fn redirects(&self, position: u64, operator: &str, path: &str) -> bool {
-        [path, &fingerprint::join(&self.start.directory, path)]
-            .iter()
-            .any(|path| self.ensemble.redirects(position, operator, path))
+    /// Returns how the task's command redirects its output to `path`. Appending takes precedence.
+    fn redirection_to(&self, position: u64, path: &str) -> Option<Redirection> {
+        let names = [path, &fingerprint::join(&self.start.directory, path)];
+        let targets = self.ensemble.redirections(position).into_iter();
+        let targets = targets.filter(|(target, _)| names.contains(&target.as_str()));
+        let redirections = targets.map(|(_, redirection)| redirection);
+        redirections.max_by_key(|redirection| *redirection == Redirection::Append)
     }
 
     fn is_muster_file(&self, path: &str) -> bool {

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::WHOLE_DIRECTORY;
+use muster_proto::text::script::{Redirection, nested_words};
 use muster_proto::wire::KnownState;
 use muster_store::FileError;
 use muster_store::glob::is_pattern;
@@ -445,18 +446,17 @@ fn declared_files(planned: &PlannedTask) -> impl Iterator<Item = String> {
 /// Returns the targets of a command's redirections, and whether each is a log. A log is appended
 /// to, or receives standard error. Returns nothing after a `cd`, which changes what the names mean.
 fn redirect_targets(command: &str) -> impl Iterator<Item = (String, bool)> {
-    let line = command.replace(['\'', '"'], "");
-    let is_separator = |letter: char| letter.is_whitespace() || ";&|<>()".contains(letter);
-    let has_cd = line.split(is_separator).any(|word| word == "cd");
-    let targets = line.match_indices('>').filter_map(|(offset, _)| {
-        let before = &line[..offset];
-        let after = &line[offset + 1..];
-        let target = after.trim_start().split(is_separator).next()?;
-        let is_log = before.ends_with('>') || before.ends_with(" 2");
-        let is_file = !target.is_empty() && !target.starts_with("/dev/");
-        (is_file && (is_log || !has_cd)).then(|| (target.to_owned(), is_log))
-    });
-    Vec::from_iter(targets).into_iter()
+    let words = if command.contains('>') { nested_words(command) } else { Vec::new() };
+    let has_cd = words.iter().any(|word| word.literal().as_deref() == Some("cd"));
+    words.into_iter().filter_map(move |word| {
+        let is_log = match word.redirection? {
+            Redirection::Read => return None,
+            Redirection::Overwrite => false,
+            Redirection::OverwriteWithErrors | Redirection::Append => true,
+        };
+        let target = word.literal().filter(|target| !target.starts_with("/dev/"))?;
+        (is_log || !has_cd).then_some((target, is_log))
+    })
 }
 
 /// Returns the files that the record shows a task wrote, except directories and logs.

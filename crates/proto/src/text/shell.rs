@@ -26,6 +26,46 @@ pub fn line_start(args: &[impl AsRef<[u8]>]) -> Option<usize> {
     (is_sh && option.as_ref() == b"-c").then(|| args.len() - 3)
 }
 
+/// Returns the positions of scripts in a command: `TEXT` in each `sh OPTIONS -c TEXT`.
+pub fn script_positions(arguments: &[impl AsRef<str>]) -> Vec<usize> {
+    let shells = (0..arguments.len()).filter(|index| is_posix_shell(arguments[*index].as_ref()));
+    shells.filter_map(|index| find_script_operand(arguments, index)).collect()
+}
+
+/// Returns the index of the script, if the shell at index `shell` is called with `-c`.
+fn find_script_operand(arguments: &[impl AsRef<str>], shell: usize) -> Option<usize> {
+    let mut index = shell + 1;
+    let mut has_c_option = false;
+    loop {
+        let word = arguments.get(index)?.as_ref();
+        let letters = word.strip_prefix(['-', '+']);
+        let letters = letters.filter(|letters| {
+            letters.chars().all(|letter| letter.is_alphanumeric() || letter == '-')
+        });
+        // Skip each option and its values; the script is the first other argument. `letters` lacks
+        // the leading `-`, so `"-"` means `--` and `"-rcfile"` means `--rcfile FILE`.
+        index += match letters {
+            None => return has_c_option.then_some(index),
+            Some("" | "-") => {
+                return Some(index + 1).filter(|index| has_c_option && *index < arguments.len());
+            }
+            Some("-rcfile" | "-init-file") => 2,
+            Some(long) if long.starts_with('-') => 1,
+            Some(letters) => {
+                has_c_option |= letters.contains('c');
+                // Skip one more argument for each `o` or `O`, which takes an option name.
+                1 + letters.matches(['o', 'O']).count()
+            }
+        };
+    }
+}
+
+/// Returns whether a program is a shell that reads the language of `sh`.
+pub fn is_posix_shell(program: &str) -> bool {
+    const SHELLS: [&str; 9] = ["sh", "bash", "dash", "ksh", "ksh93", "mksh", "zsh", "ash", "yash"];
+    SHELLS.contains(&program.rsplit('/').next().unwrap_or(program))
+}
+
 /// Quotes an argument for any POSIX shell, unless it needs no quotes.
 pub fn quote(arg: &str) -> String {
     if !arg.is_empty() && arg.chars().all(is_shell_safe) {
@@ -87,6 +127,24 @@ mod tests {
         ] {
             assert_eq!(quote(arg), for_scripts);
             assert_eq!(quote_line(&[arg.to_owned()]), for_display);
+        }
+    }
+
+    #[test]
+    fn script_is_found_after_shell_options() {
+        for (command, script_index) in [
+            ("sh -c S", Some(2)),
+            ("bash -euo pipefail -c S x", Some(4)),
+            ("bash -l -c S", Some(3)),
+            ("/bin/bash --login -O extglob +o posix -ce S", Some(7)),
+            ("env A=1 bash --rcfile r -c -e -- S", Some(8)),
+            ("bash -oc pipefail S", Some(3)),
+            ("bash script.sh -c x", None),
+            ("bash --norc script.sh", None),
+            ("bash -c", None),
+        ] {
+            let arguments: Vec<&str> = command.split(' ').collect();
+            assert_eq!(script_positions(&arguments).pop(), script_index, "{command}");
         }
     }
 }

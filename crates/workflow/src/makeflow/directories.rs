@@ -1,6 +1,8 @@
 //! Guesses which output directories a rule's command creates itself. Muster must not create those
 //! in advance, or commands such as `mkdir` would fail.
 
+use muster_proto::text::script::{Word, nested_words, text_of};
+
 /// Strips a leading `./` and trailing slashes from a name.
 pub fn plain_name(name: &str) -> &str {
     let plain = name.trim_start_matches("./").trim_end_matches('/');
@@ -18,8 +20,10 @@ pub fn directories_above(name: &str) -> impl DoubleEndedIterator<Item = &str> {
 /// Returns the outermost ancestor directory of `output` that `command` appears to create.
 /// Recognises `mkdir DIR` without `-p`, and `cp`, `mv` or `ln` with the target `DIR`.
 pub fn created_directory<'a>(command: &str, output: &'a str) -> Option<&'a str> {
-    let creates = |directory: &str, simple_command: &str| {
-        let words = simple_command.split_whitespace().map(|word| word.trim_matches(['"', '\'']));
+    let creates = |directory: &str, simple_command: &[Word]| {
+        let arguments = simple_command.iter().filter(|word| word.redirection.is_none());
+        let texts = Vec::from_iter(arguments.map(|word| text_of(&word.parts)));
+        let words = texts.iter().map(String::as_str);
         let mut words = words.skip_while(|word| ["then", "else", "do", "{"].contains(word));
         let program = words.next().and_then(|path| path.rsplit('/').next());
         let (options, operands): (Vec<&str>, Vec<&str>) =
@@ -44,7 +48,8 @@ pub fn created_directory<'a>(command: &str, output: &'a str) -> Option<&'a str> 
             _ => false,
         }
     };
-    let simple_commands = || command.split([';', '&', '|', '(', ')', '\n']);
+    let words = if output.contains('/') { nested_words(command) } else { Vec::new() };
+    let simple_commands = || words.chunk_by(|_, next| !next.begins_command);
     directories_above(output).find(|directory| {
         simple_commands().any(|simple_command| creates(directory, simple_command))
     })
@@ -63,6 +68,8 @@ mod tests {
             ("mkdir -p out; touch out/a", "out/a", None),
             ("cp data/a out", "out/a", None),
             ("mv *.txt out", "out/a.txt", None),
+            ("echo 'first; mkdir out'", "out/a", None),
+            ("mkdir 'my out' 2> log", "my out/a", Some("my out")),
             ("solve --outdir out", "out/a", None),
         ] {
             assert_eq!(created_directory(command, output), expected, "{command}");

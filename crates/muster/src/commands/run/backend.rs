@@ -13,6 +13,7 @@ use muster_node::host::{Pinning, is_in_batch_job};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::nodes::WAYS_TO_SPAN_NODES;
 use muster_proto::task::Template;
+use muster_proto::text::script::nested_words;
 use muster_report::amounts::counted;
 
 use super::RunArgs;
@@ -140,9 +141,9 @@ impl RunArgs {
     /// Refuses `--all-nodes` outside a batch job. Inside a job with several nodes, warns if
     /// `--all-nodes` is missing.
     pub(super) fn check_nodes(&self, command: &[String]) -> Result<(), NodesError> {
-        let mut words = command.iter().flat_map(|argument| argument.split_whitespace());
+        let mut words = command.iter().flat_map(|argument| nested_words(argument));
         // Do not warn if the tasks call `srun`, because they then use the other nodes themselves.
-        let calls_srun = words.any(|word| word == "srun");
+        let calls_srun = words.any(|word| word.literal().as_deref() == Some("srun"));
         match Allocation::of_this_job() {
             None if self.all_nodes && !self.planning.dry_run => return Err(NodesError::NoJob),
             Some(job) if !self.all_nodes && self.is_embedded() && !calls_srun => {

@@ -1,13 +1,15 @@
-//! Parses a shell script just enough to find the quoting around each placeholder and the words that
-//! may name files.
+//! The lexer for shell text. It finds a script's words, the redirections among them, and the quoting
+//! around each placeholder.
 //!
 //! A placeholder's *context* is the quoting around it, which decides how the argument must be
 //! escaped. For example, in `grep '{}' data.txt` the context is single quotes, and the word
 //! `data.txt` may name a file.
 
+use super::shell::script_positions;
+
 /// A parsed script.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Script {
+pub struct Script {
     /// The context of each placeholder, in order.
     pub contexts: Vec<Context>,
     /// The words of all commands, including commands in substitutions and here documents.
@@ -16,7 +18,7 @@ pub(super) struct Script {
 
 /// The context of a placeholder in a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Context {
+pub enum Context {
     /// Outside quotes.
     Plain,
     /// In double quotes, or in a here document that expands variables.
@@ -34,24 +36,40 @@ pub(super) enum Context {
 
 /// One unit of the parser's input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Token {
+pub enum Token {
     Character(char),
     Placeholder,
 }
 
 /// A word of a script, without its quotes.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Word {
+pub struct Word {
     pub parts: Vec<WordPart>,
     /// Whether part of the word, such as a variable, is known only when the script runs.
     pub is_computed: bool,
-    /// Whether the word follows `>`, which truncates the named file.
-    pub is_overwritten: bool,
+    /// The redirection whose target the word is.
+    pub redirection: Option<Redirection>,
+    /// Whether the word is the first one after the start of the script, or after an operator such
+    /// as `;` or `|`.
+    pub begins_command: bool,
+}
+
+/// What a redirection does with its file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Redirection {
+    /// `<`
+    Read,
+    /// `>`, `>|` or `&>`
+    Overwrite,
+    /// `2>`
+    OverwriteWithErrors,
+    /// `>>`
+    Append,
 }
 
 /// A part of a word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum WordPart {
+pub enum WordPart {
     /// A character outside quotes, which may be a wildcard or a part of a brace expansion.
     Bare(char),
     Quoted(char),
@@ -61,13 +79,13 @@ pub(super) enum WordPart {
 
 impl Script {
     /// Parses a script. Never fails, because syntax errors are left for the shell to report.
-    pub(super) fn read(tokens: &[Token]) -> Script {
+    pub fn read(tokens: &[Token]) -> Script {
         let mut parser = Parser {
             tokens,
             position: 0,
             construct_stack: vec![Construct::Plain(None)],
             pending_here_docs: Vec::new(),
-            word: Word::default(),
+            word: Word { begins_command: true, ..Word::default() },
             open_case_depths: Vec::new(),
             case_keyword_depth: None,
             script: Script::default(),
@@ -76,17 +94,45 @@ impl Script {
         parser.end_word();
         parser.script
     }
+
+    /// Parses a script that has no placeholders.
+    pub fn parse(text: &str) -> Script {
+        Script::read(&Vec::from_iter(text.chars().map(Token::Character)))
+    }
+}
+
+/// Returns the words of a script, followed by the words of the scripts that it passes to `sh -c`.
+pub fn nested_words(text: &str) -> Vec<Word> {
+    let mut words = Vec::new();
+    let mut scripts = vec![text.to_owned()];
+    for _ in 0..SCRIPT_DEPTH_MAX {
+        for script in std::mem::take(&mut scripts) {
+            let found = Script::parse(&script).words;
+            let texts = Vec::from_iter(found.iter().map(|word| text_of(&word.parts)));
+            scripts.extend(script_positions(&texts).into_iter().map(|index| texts[index].clone()));
+            words.extend(found);
+        }
+    }
+    words
+}
+
+/// Joins the characters of a word, and omits its placeholders.
+pub fn text_of(parts: &[WordPart]) -> String {
+    let character = |part: &WordPart| match part {
+        WordPart::Bare(character) | WordPart::Quoted(character) => Some(*character),
+        WordPart::Placeholder(_) => None,
+    };
+    parts.iter().filter_map(character).collect()
 }
 
 impl Word {
     /// Returns the word's text, if it has neither placeholders nor computed parts.
-    pub(super) fn literal(&self) -> Option<String> {
-        let character = |part: &WordPart| match part {
-            WordPart::Bare(character) | WordPart::Quoted(character) => Some(*character),
-            WordPart::Placeholder(_) => None,
-        };
-        let text: Option<String> = self.parts.iter().map(character).collect();
-        text.filter(|_| !self.is_computed)
+    pub fn literal(&self) -> Option<String> {
+        (!self.is_computed && !self.has_placeholder()).then(|| text_of(&self.parts))
+    }
+
+    pub fn has_placeholder(&self) -> bool {
+        self.parts.iter().any(|part| matches!(part, WordPart::Placeholder(_)))
     }
 }
 
@@ -185,9 +231,13 @@ impl Parser<'_> {
 
     fn end_word(&mut self) {
         let mut word = std::mem::take(&mut self.word);
-        // Keep `is_overwritten` set across the spaces between `>` and the file name.
-        self.word.is_overwritten =
-            word.is_overwritten && word.parts.is_empty() && self.peek(0) == Some(' ');
+        if word.parts.is_empty() {
+            // Blanks may stand between an operator and its word.
+            self.word.begins_command = word.begins_command;
+            self.word.redirection =
+                word.redirection.filter(|_| matches!(self.peek(0), Some(' ' | '\t')));
+            return;
+        }
         match word.literal().as_deref() {
             Some("case") => self.case_keyword_depth = Some(self.construct_stack.len()),
             Some("in") if self.case_keyword_depth.take() == Some(self.construct_stack.len()) => {
@@ -200,9 +250,7 @@ impl Parser<'_> {
         // treated as a glob.
         word.is_computed |= self.construct_stack.last() == Some(&Construct::Condition)
             || self.is_in_case() && self.peek(0) == Some(')');
-        if !word.parts.is_empty() {
-            self.script.words.push(word);
-        }
+        self.script.words.push(word);
     }
 
     /// Returns whether a closing parenthesis here ends a pattern of `case`.
@@ -227,11 +275,14 @@ impl Parser<'_> {
     }
 
     fn read_plain(&mut self, character: char, end: Option<char>) {
-        if character.is_ascii_whitespace()
-            || "|&;<>()".contains(character)
-            || Some(character) == end
+        if matches!((character, self.peek(1)), ('<' | '>', _) | ('&', Some('>'))) {
+            return self.read_redirection();
+        }
+        if character.is_ascii_whitespace() || "|&;()".contains(character) || Some(character) == end
         {
             self.end_word();
+            self.word.begins_command |=
+                "|&;(\n".contains(character) || character == ')' && self.is_in_case();
         }
         if ";&|)".contains(character) {
             // The command ends before any `in`, so a preceding `case` was an ordinary word, as in
@@ -249,23 +300,47 @@ impl Parser<'_> {
             '(' if self.character_before() == Some('(') => self.push(Construct::Condition, 1),
             '(' => self.push(Construct::Plain(Some(')')), 1),
             '#' if self.begins_word() => self.skip_comment(),
-            '<' if self.peek(1) == Some('<') && self.peek(2) == Some('<') => self.position += 3,
-            '<' if self.peek(1) == Some('<') => self.read_here_doc_start(),
-            '>' => {
-                self.word.is_overwritten = !matches!(self.character_before(), Some('>' | '<'));
-                self.position += 1;
-            }
             '\n' => {
                 self.position += 1;
                 for document in std::mem::take(&mut self.pending_here_docs) {
                     self.read_here_doc(&document);
                 }
             }
-            _ if character.is_ascii_whitespace() || "|&;<)".contains(character) => {
+            _ if character.is_ascii_whitespace() || "|&;)".contains(character) => {
                 self.position += 1
             }
             _ => self.add(WordPart::Bare(character)),
         }
+    }
+
+    /// Reads a redirection operator. A digit directly before it is a file descriptor, not a word.
+    fn read_redirection(&mut self) {
+        let descriptor = match self.word.parts[..] {
+            [WordPart::Bare(digit @ '0'..='9')] if self.peek(0) != Some('&') => {
+                self.word.parts.clear();
+                Some(digit)
+            }
+            _ => None,
+        };
+        self.end_word();
+        self.position += usize::from(self.peek(0) == Some('&'));
+        let overwrite = match descriptor {
+            Some('2') => Redirection::OverwriteWithErrors,
+            _ => Redirection::Overwrite,
+        };
+        let (redirection, length) = match (self.peek(0), self.peek(1), self.peek(2)) {
+            (Some('<'), Some('<'), Some('<')) => (None, 3),
+            (Some('<'), Some('<'), _) => return self.read_here_doc_start(),
+            // `2>&1` and `<&-` name no file.
+            (_, Some('&'), Some('0'..='9' | '-')) => (None, 3),
+            (Some('<'), Some('>'), _) => (Some(Redirection::Read), 2),
+            (Some('<'), _, _) => (Some(Redirection::Read), 1),
+            (_, Some('>'), _) => (Some(Redirection::Append), 2),
+            (_, Some('|' | '&'), _) => (Some(overwrite), 2),
+            _ => (Some(overwrite), 1),
+        };
+        self.word.redirection = redirection;
+        self.position += length;
     }
 
     fn read_double_quoted(&mut self, character: char) {
@@ -279,7 +354,7 @@ impl Parser<'_> {
 
     fn read_single_quoted(&mut self, character: char, quotes: Construct) {
         match character {
-            '\\' if quotes == Construct::Escaped => self.read_escape(),
+            '\\' if quotes == Construct::Escaped => self.read_c_escape(),
             '\'' => self.pop(),
             _ => self.add(WordPart::Quoted(character)),
         }
@@ -293,6 +368,20 @@ impl Parser<'_> {
             Some(character) => self.add(WordPart::Quoted(character)),
             None => {}
         }
+    }
+
+    /// Reads an escape sequence in `$'...'`, where [`super::shell::quote_line`] writes `\u000a`.
+    fn read_c_escape(&mut self) {
+        let code =
+            (2..6).try_fold(0, |code, ahead| Some(code * 16 + self.peek(ahead)?.to_digit(16)?));
+        let (character, length) = match (self.peek(1), code.and_then(char::from_u32)) {
+            (Some('u'), Some(character)) => (character, 6),
+            (Some('n'), _) => ('\n', 2),
+            (Some('t'), _) => ('\t', 2),
+            _ => return self.read_escape(),
+        };
+        self.word.parts.push(WordPart::Quoted(character));
+        self.position += length;
     }
 
     fn read_arithmetic(&mut self, character: char, parentheses: u32) {
@@ -321,6 +410,7 @@ impl Parser<'_> {
             _ => return self.add(WordPart::Quoted('$')),
         };
         self.end_word();
+        self.word.begins_command = true;
         self.push(Construct::Substitution(end), length);
     }
 
@@ -412,3 +502,36 @@ impl Parser<'_> {
 
 /// Limits the recursion through here documents that contain command substitutions.
 const DOCUMENT_DEPTH_MAX: usize = 64;
+/// Maximum depth to which nested scripts are parsed.
+pub const SCRIPT_DEPTH_MAX: u32 = 3;
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::process::Command;
+
+    use super::super::shell::quote_line;
+    use super::*;
+
+    #[test]
+    fn redirection_targets_are_the_files_that_bash_writes() {
+        for script in [
+            "echo '>' a \">b\" \\> c > d",
+            "echo a>b 2>c 3>> d; echo 1 &>e >&f; echo &>> g >|\th 2>&1 i",
+            "echo > 'a b' >c\"'\"d # > e",
+            "cat <<END > a\nb > c\nEND\necho $((2 > 1)) $(echo > d) <<< e",
+            "echo > >(cat) a; sh -c 'echo \"> b\" > c'",
+        ] {
+            let command = ["bash", "-c", script].map(str::to_owned);
+            let list = r#"cd "$(mktemp -d)"; "$@" > /dev/null; ls; rm -r "$PWD""#;
+            let listing = Command::new("bash").args(["-c", list, "-"]).args(&command).output();
+            let listing = String::from_utf8(listing.unwrap().stdout).unwrap();
+
+            let words = nested_words(&quote_line(&command));
+
+            let targets = words.iter().filter(|word| word.redirection.is_some());
+            let targets = BTreeSet::from_iter(targets.filter_map(Word::literal));
+            assert_eq!(targets, listing.lines().map(str::to_owned).collect(), "{script}");
+        }
+    }
+}
