@@ -2,8 +2,8 @@
 //! placeholders.
 
 use muster_describe::arguments::{
-    ArgumentSources, Column, CommandPattern, Group, PlaceholderText, Shell, TableOptions,
-    check_notation, names_in_braces, plain_text, read_table,
+    ArgumentSources, Column, CommandPattern, Group, PlaceholderText, Shell, Table, TableOptions,
+    check_notation, check_operators, names_in_braces, plain_text,
 };
 use muster_proto::os_text;
 use muster_workflow::makeflow::jx::{Decimals, External, Variables, evaluate};
@@ -78,8 +78,9 @@ pub fn placeholders(input: &[u8]) {
     ];
     let groups = columns.into_iter().flatten().map(|column| Group::of(vec![column]));
     let names = Vec::from_iter(names_in_braces(line));
-    let table = read_table("table.csv", rest, &TableOptions::default(), &names);
-    let groups = groups.chain(table.map(|(table, _)| table));
+    let table = Table::read("table.csv", rest, &TableOptions::default(), &names);
+    let groups = groups.chain(table.iter().map(Table::to_group));
+    drop(table.as_ref().map(|table| table.check(|_| true)));
     for mut sources in groups.flat_map(|group| ArgumentSources::new(vec![group])) {
         // For half of the inputs, enable the extra placeholders of GNU parallel's `--plus`.
         if input.len().is_multiple_of(2) {
@@ -91,7 +92,8 @@ pub fn placeholders(input: &[u8]) {
             CommandPattern::shell_line(line, Shell::default(), &sources),
         ];
         for pattern in &patterns {
-            drop((check_notation(pattern, &[], &sources), pattern.shared_words()));
+            drop((check_notation(pattern, &[], &sources, &|_| false), pattern.shared_words()));
+            drop(check_operators(pattern, &arguments));
         }
         let row_indices = [0, sources.len().saturating_sub(1)];
         for row in row_indices.into_iter().filter_map(|index| sources.row(index)) {

@@ -145,7 +145,6 @@ fn u1_computed_file_names_are_uploaded_or_warned_about() {
         ),
         ("'cat $(echo raw/a)_R2.fq 2>&1 | cat'", "add --input 'raw/a_R2.fq'"),
         ("--output e.log 'cat $(echo raw/a)_R2.fq 2> e.log | cat'", "add --input 'raw/a_R2.fq'"),
-        ("echo {%.fq}.bam ::: a.fq", "with --plus"),
         ("'echo | tee raw/{}.json | cat' ::: a", "add --output 'raw/*'"),
     ] {
         let result = run_in_bash(&fixture, &format!("muster run -q {line}")).ended_with(0);
@@ -274,23 +273,6 @@ fn u1_a_missing_program_is_reported_once_with_the_nearest_name() {
         assert!(line.contains(&format!(" tasks 1-30: {name}: command not found on ")), "{line}");
         assert!(line.ends_with(&format!("Did you mean {suggested_name}? (30 tasks)")), "{line}");
     }
-}
-
-#[test]
-fn u1_piped_input_is_read_or_causes_a_warning() {
-    let fixture = Fixture::new();
-    // `read` waits for the data and consumes only the first line, so the second line is in the pipe
-    // before Muster starts.
-    let run_with_pipe = |line: &str| {
-        run_in_bash(
-            &fixture,
-            &format!("printf 'x\\na,b\\n' | {{ read -r; muster run -q {line}; }}"),
-        )
-    };
-
-    assert_eq!(expect_clean_stdout(run_with_pipe("--colsep , echo {2}")), "b\n");
-    assert_eq!(expect_clean_stdout(run_with_pipe("echo :::: -")), "a,b\n");
-    assert!(run_with_pipe("echo").ended_with(0).stderr.contains("pipe with data"));
 }
 
 /// Runs a command line in bash, with `muster` bound to the executable under test.

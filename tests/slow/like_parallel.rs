@@ -1,7 +1,7 @@
 //! Tests that generated commands produce the same bytes under Muster as under GNU parallel with
 //! bash, both with `--in-place` and in a sandbox (guarantee U1).
 //!
-//! For a known difference, Muster may instead give an error or warning that names the difference.
+//! For a known difference, Muster may instead refuse the command, and name the difference.
 //! Every other case must succeed without a warning. Set `MUSTER_SEED` to rerun a failed case first.
 
 mod generate;

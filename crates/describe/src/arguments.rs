@@ -1,6 +1,6 @@
 //! Expands one command line into many by substituting arguments for placeholders.
 //!
-//! The notation is GNU parallel's. Unsupported notation causes an error or a warning, so a command
+//! The notation is GNU parallel's. Unsupported notation is refused, so a command
 //! never silently behaves differently (guarantee U1).
 //!
 //! 1. `sources` splits the line at `:::` into argument lists, and numbers their combinations.
@@ -11,9 +11,9 @@
 //! 3. `command_pattern` substitutes the values into the command. [`muster_proto::text::script`]
 //!    parses the parts that a shell runs, and `script_variables` keeps the shell from splitting an
 //!    argument.
-//! 4. `notation` reports commands that GNU parallel would interpret differently.
+//! 4. `notation` and `operators` refuse commands that GNU parallel would interpret differently.
 //!
-//! The module performs no IO. The caller provides the function that reads files.
+//! The caller provides the function that reads files of arguments.
 
 mod argument_part;
 mod assigned_words;
@@ -23,6 +23,7 @@ mod command_pattern;
 mod edit;
 mod error;
 mod notation;
+mod operators;
 mod placeholders;
 mod row_order;
 mod script_variables;
@@ -37,12 +38,13 @@ pub use column_separator::ColumnSeparator;
 pub use command_pattern::CommandPattern;
 pub use error::InvalidArguments;
 pub use notation::check_notation;
+pub use operators::check_operators;
 pub use placeholders::PlaceholderText;
 pub use script_words::CommandWord;
 pub use shell_line::{Shell, is_shell_line};
 pub use sources::{ArgumentSources, Column, Group, Row, split_command_line};
-pub use table::{Cells, HeaderPlace, TableOptions, read_measurements, read_table};
-pub use text_file::plain_text;
+pub use table::{HeaderPlace, Table, TableOptions, read_measurements};
+pub use text_file::{decode_text, plain_reader, plain_text, read_text};
 
 #[cfg(test)]
 mod tests;

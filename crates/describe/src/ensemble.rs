@@ -164,18 +164,17 @@ impl Ensemble {
     /// Fails if `spec` is invalid, or an argument file cannot be read.
     pub fn new(spec: &EnsembleSpec) -> Result<Ensemble, EnsembleError> {
         check_names(&spec.settings)?;
-        let argument_sources::ParsedArguments { words, sources, mut warnings } =
-            parse_arguments(spec)?;
+        let arguments = parse_arguments(spec)?;
         let entries = match spec.settings.in_place {
             Some(_) => LocalEntries::none(),
             None => LocalEntries::of_current_dir(),
         };
-        let command = ParsedCommand::new(spec, &words, &sources, &entries);
+        let command = ParsedCommand::new(spec, &arguments.words, &arguments.sources, &entries);
         let syntax = if spec.map.is_some() { Syntax::Python } else { Syntax::CommandLine };
         if !spec.is_verbatim {
-            warnings.extend(check_placeholders(spec, &command.given, &sources)?);
-            warnings.extend(command.warning.filter(|_| spec.map.is_none()));
+            check_placeholders(spec, &command.given, &arguments)?;
         }
+        let sources = arguments.sources;
         let category = spec.options.category.clone();
         let row_options = spec.row_options.iter();
         let row_options =
@@ -187,7 +186,7 @@ impl Ensemble {
             file_finder: CommandFiles::new(entries, syntax),
             syntax,
             declared_outputs: OnceLock::new(),
-            warnings: Mutex::new(warnings),
+            warnings: Mutex::default(),
             shared_inputs: Mutex::default(),
             site_inputs: Mutex::default(),
             direct_inputs: None,

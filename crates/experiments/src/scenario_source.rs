@@ -6,8 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use muster_describe::arguments::read_measurements;
-use muster_proto::os_text;
+use muster_describe::arguments::{decode_text, plain_text, read_measurements};
 use muster_report::escape::escape_control;
 use muster_sim::scenario::{self, Override, Scenario};
 
@@ -103,13 +102,13 @@ fn trace_text(name: &str, bytes: Vec<u8>) -> Result<String, String> {
     if bytes.starts_with(&GZIP_MAGIC) {
         return Err("it is compressed; unpack it with `gunzip`".to_owned());
     }
-    let text = os_text::encode(&bytes);
-    if scenario::has_fixed_format(&text) || text.trim().is_empty() {
-        return Ok(text.into_owned());
+    // Logs contain commands and file names, which need not be valid UTF-8.
+    let log = plain_text(&bytes) + "\n";
+    if scenario::has_fixed_format(&log) || log.trim().is_empty() {
+        return Ok(log);
     }
-    let (csv, warnings) = read_measurements(name, &text).map_err(|error| error.to_string())?;
-    warn_once(warnings);
-    Ok(csv)
+    let text = decode_text(&bytes).map_err(|error| error.to_string())?;
+    read_measurements(name, &text).map_err(|error| error.to_string())
 }
 
 /// Prints each warning unless it has been printed before.

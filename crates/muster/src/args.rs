@@ -7,6 +7,7 @@ mod event_source;
 pub mod failure_limit;
 mod journal_dir;
 mod keys;
+mod late_option;
 mod manager;
 mod master;
 mod other_people;
@@ -18,6 +19,7 @@ mod site_grace;
 mod submit;
 mod task_selector;
 mod tasks;
+mod unread_input;
 pub mod values;
 
 pub use after::AfterArgs;
@@ -26,6 +28,7 @@ pub use daemon::{DaemonArgs, DiscoveryArgs, LinkArgs, NoParent, exit_with_parent
 pub use event_source::{EventSource, LAST_RUN, LogLocation, NoEvents, read_history};
 pub use journal_dir::{default_state_dir, journal_dir};
 pub use keys::KeysArgs;
+pub use late_option::refuse_late_option;
 pub use manager::ManagerListenArgs;
 pub use master::MasterAddressArgs;
 pub use muster_deploy::options::counted::counted_resources;
@@ -47,3 +50,4 @@ pub use task_selector::{
     describe_tasks, existing_tasks, read_study,
 };
 pub use tasks::{NoMarker, TaskArgs};
+pub use unread_input::refuse_unread_input;

@@ -35,9 +35,7 @@ pub use on_done::run_on_done;
 pub use print::{print, print_error, stdout_error};
 pub use progress::ProgressPrinter;
 pub use report_page::write_page;
-pub use run_notes::{
-    UnreadPipe, hint_at_expanded_input, print_note, print_warnings, warn_of_late_option,
-};
+pub use run_notes::{hint_at_expanded_input, print_note, print_warnings};
 pub use run_printer::{PrintStyle, RunPrinter, StreamFormat};
 pub use streams::Streams;
 pub use tally::Tally;

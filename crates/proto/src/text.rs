@@ -12,7 +12,7 @@ pub mod glob;
 pub mod missing_part;
 mod note_text;
 pub mod quantity;
-pub mod secrets;
 pub mod script;
+pub mod secrets;
 pub mod shell;
 mod wait_text;

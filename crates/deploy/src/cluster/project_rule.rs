@@ -2,8 +2,9 @@
 //! stops other projects from using the site's compute allocation and data until the operator allows
 //! them.
 
-use std::{fs, io};
+use std::io;
 
+use muster_describe::arguments::read_text;
 use muster_frontend::FileError;
 use muster_node::site_rules::{RulesFile, rules_path};
 use muster_pool::{BatchSystem, Definition};
@@ -28,16 +29,15 @@ pub fn restrict(site: &Site, project: &str) -> Result<(), CommandError> {
         return Ok(());
     }
     let path = rules_path(&site.state_dir);
-    let existing_rules = match fs::read_to_string(&path) {
+    let existing_rules = match read_text(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
         result => result,
     };
-    // The rule is a regular expression, so escape dots. Put it first (dropping any byte order
-    // mark), because a line appended to the file could end up inside a TOML table.
+    // The rule is a regular expression, so escape dots. Put it first, because a line appended to
+    // the file could end up inside a TOML table.
     let line = format!("projects = \"{}\"\n", project.replace('.', "[.]"));
-    let write_result = existing_rules.and_then(|existing_rules| {
-        private_file::write_text(&path, &(line + existing_rules.trim_start_matches('\u{feff}')))
-    });
+    let write_result = existing_rules
+        .and_then(|existing_rules| private_file::write_text(&path, &(line + &existing_rules)));
     Ok(write_result.map_err(|source| FileError::new(&path, source))?)
 }
 

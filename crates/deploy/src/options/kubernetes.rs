@@ -5,6 +5,7 @@ use std::path::Path;
 use std::{env, fs};
 
 use clap::Args;
+use muster_describe::arguments::read_text;
 use muster_frontend::FileError;
 use muster_node::pools::run_command;
 use muster_pool::systems::{CommandInput, CommandLine, KubernetesSettings};
@@ -166,9 +167,9 @@ fn read_template(given: &str) -> Result<String, FileError> {
     let text = if given.contains('\n') || given.starts_with('{') {
         given.to_owned()
     } else {
-        fs::read_to_string(given).map_err(|source| FileError::new(Path::new(given), source))?
+        read_text(given).map_err(|source| FileError::new(Path::new(given), source))?
     };
-    Ok(format!("{}\n", text.trim_start_matches('\u{feff}').trim_end()))
+    Ok(format!("{}\n", text.trim_end()))
 }
 
 /// Merges a template into the default pod by Kubernetes's own rules, without asking a server.

@@ -37,9 +37,8 @@ pub(super) enum Doubt {
     Name(String),
     /// A valid argument position directly after a character class, as in `[0-9]{2}`.
     Repetition,
-    /// `${name}`, which is a shell variable, although a column has the same name. Holds the
-    /// column's index.
-    Variable(usize),
+    /// `${name}`, which is a shell variable, although a column has the same name.
+    Variable,
     /// A column name with a Python-style format, as in `{name:.2f}`.
     Format,
 }
@@ -91,9 +90,9 @@ fn read_plain(before: &str, content: &str, sources: &ArgumentSources) -> Braces 
     // `${name}` is a shell variable. `${}` and `${1}` are still placeholders, as in `awk '{print
     // ${}}'`.
     if before.ends_with('$') && !is_position {
-        let column = sources.find(content);
-        let column = column.filter(|index| sources.name_of(*index) == Some(content));
-        return column.map_or(Braces::Text, |index| Braces::Doubtful(Doubt::Variable(index)));
+        let is_column =
+            sources.find(content).and_then(|index| sources.name_of(index)) == Some(content);
+        return if is_column { Braces::Doubtful(Doubt::Variable) } else { Braces::Text };
     }
     // Try the whole text as a column name first, because a column may be called `a.b` or `2020`.
     if let Some(index) = sources.find(content) {

@@ -46,26 +46,28 @@ impl ColumnSeparator {
         ColumnSeparator { text, pattern }
     }
 
-    /// Returns the separator to use for these entries, and an optional warning. If every entry
-    /// contains the separator's exact text, for example ` | `, the text is matched literally
-    /// instead of as a regular expression.
-    pub fn for_entries(&self, entries: &[String]) -> (ColumnSeparator, Option<String>) {
-        let literal = ColumnSeparator::literal(&self.text);
-        let is_in_every_entry = entries.iter().all(|entry| entry.contains(&self.text));
+    /// Returns the separator to use for these entries. If every entry contains the separator's exact
+    /// text, for example ` | `, the text is matched literally instead of as a regular expression.
+    pub(super) fn for_entries(&self, entries: &[String]) -> ColumnSeparator {
         // A separator that ends in a quantifier stays a pattern. For example, ` +` means "one or
         // more spaces" even in the entry `a  +1.5`.
-        if self.pattern.is_none() || !is_in_every_entry || self.text.ends_with(['+', '*']) {
-            return (self.clone(), None);
+        let is_literal = !self.text.ends_with(['+', '*'])
+            && entries.iter().all(|entry| entry.contains(&self.text));
+        if is_literal { ColumnSeparator::literal(&self.text) } else { self.clone() }
+    }
+
+    /// Returns whether the separator stands for any number of spaces and tabs in a table.
+    pub(super) fn is_blanks(&self) -> bool {
+        [" ", " +", " *", r"\s+", r"\s*"].contains(&self.text.as_str())
+    }
+
+    /// Returns the regular expression that matches the separator in a table.
+    pub(super) fn to_pattern(&self) -> String {
+        match &self.pattern {
+            _ if self.is_blanks() => "[ \t]+".to_owned(),
+            Some(pattern) => pattern.as_str().to_owned(),
+            None => regex_lite::escape(&self.text),
         }
-        let splits_differently =
-            entries.iter().any(|entry| self.split(entry) != literal.split(entry));
-        let warning = format!(
-            "--colsep '{}' is taken as text, because every entry contains it; GNU parallel takes \
-             it as a pattern. '{}' is the pattern for this text",
-            self.text,
-            regex_lite::escape(&self.text)
-        );
-        (literal, splits_differently.then_some(warning))
     }
 
     /// Splits an entry, and trims the whitespace around its parts.
@@ -81,7 +83,7 @@ impl ColumnSeparator {
     }
 
     /// Returns the start and the end of the first separator in a text.
-    pub(super) fn find(&self, text: &str) -> Option<(usize, usize)> {
+    fn find(&self, text: &str) -> Option<(usize, usize)> {
         let Some(pattern) = &self.pattern else {
             return text.find(&self.text).map(|offset| (offset, offset + self.text.len()));
         };

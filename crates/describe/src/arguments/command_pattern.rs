@@ -96,6 +96,11 @@ impl CommandPattern {
         self.words.iter().any(|word| word.text.has_slot())
     }
 
+    /// Returns the indices of the arguments that the command uses.
+    pub fn used_positions(&self) -> impl Iterator<Item = usize> {
+        self.words.iter().flat_map(|word| word.text.used_positions())
+    }
+
     /// Returns whether the command contains no shell code.
     pub fn has_no_script(&self) -> bool {
         self.words.iter().all(|word| word.script.is_none())

@@ -20,25 +20,6 @@ pub enum InvalidArguments {
     /// A file of arguments cannot be read.
     #[error("cannot read arguments from {file}: {source}")]
     File { file: String, source: io::Error },
-    /// A table has no header, or a quote in it is never closed.
-    #[error(
-        "{file} is not a table: its first line must name the columns, and every quote must be \
-         closed"
-    )]
-    NoTable { file: String },
-    /// A table row has a different number of fields than the header.
-    #[error(
-        "row {row} of {file} has {found} fields; its header has {wanted}. Correct the row, or name the separator with --colsep and the line of the header with --header"
-    )]
-    Ragged {
-        file: String,
-        /// The row; the header is row 1.
-        row: usize,
-        /// The number of fields in the row.
-        found: usize,
-        /// The number of fields in the header.
-        wanted: usize,
-    },
     /// A placeholder looks like a misspelt column name.
     #[error("{{{text}}} is not a column; did you mean {{{column}}}?")]
     Misspelt {
@@ -47,8 +28,8 @@ pub enum InvalidArguments {
         /// The closest column name.
         column: String,
     },
-    /// A placeholder names an unknown column, and the command uses no valid column.
-    #[error("{written} is not a column; {columns}")]
+    /// A placeholder names an unknown column.
+    #[error("{written} is not a column; {columns}. {AS_TEXT}")]
     NoColumn {
         /// The placeholder as written, including its braces.
         written: String,
@@ -58,7 +39,7 @@ pub enum InvalidArguments {
     /// A placeholder's position is out of range.
     #[error(
         "{written} does not match an argument, because each task has only {arguments}; add a source \
-         with :::, or split entries with --colsep",
+         with :::, or split entries with --colsep. {AS_TEXT}",
         arguments = counted(width, "argument")
     )]
     NoPosition {
@@ -67,6 +48,43 @@ pub enum InvalidArguments {
         /// The number of arguments per task.
         width: usize,
     },
+    /// A `--plus` placeholder is used without `--plus`.
+    #[error("{0} is a placeholder only with --plus. {AS_TEXT}")]
+    NeedsPlus(String),
+    /// A valid position follows a character class, as in `[0-9]{2}`. Holds the number.
+    #[error(
+        "{{{0}}} follows a character class; write {{{0},{0}}} for a repetition, or {{={0}=}} for \
+         the argument"
+    )]
+    Repetition(String),
+    /// `${name}` has the name of a column, and no such variable is set. Holds the name.
+    #[error(
+        "${{{0}}} is a shell variable that is not set; write {{{0}}} for the column, or ${0} for \
+         the variable"
+    )]
+    Variable(String),
+    /// A column has a format, as in `{name:.2f}`.
+    #[error("{0} cannot be expanded, because only muster.map formats values. {AS_TEXT}")]
+    Format(String),
+    /// `{}` has several values, and is part of a longer word.
+    #[error(
+        "{{}} stands for several values inside a longer argument, which GNU parallel would split \
+         or repeat; write {{1}}, {{2}} and so on"
+    )]
+    SeveralValues,
+    /// A separate argument looks like a shell operator, or has quotes of its own.
+    #[error(
+        "no shell reads the separate argument {word:?}; for shell syntax, write the command as \
+         {for_shell}, or to pass the argument to the program, as {for_program}"
+    )]
+    ShellSyntax { word: String, for_shell: String, for_program: String },
+    /// One of Muster's options is in a list of arguments.
+    #[error(
+        "{0} follows :::, but Muster's options go before the command, as in: {0} -- COMMAND ::: \
+         ARGUMENTS. If it is an argument for a task, list the arguments in a file, and write :::: \
+         FILE"
+    )]
+    LateOption(String),
     /// `{= =}` contains unsupported Perl code.
     #[error(
         "{0} cannot be expanded: the only Perl that Muster supports is s/PATTERN/TEXT/ with the \
@@ -91,9 +109,10 @@ pub enum InvalidArguments {
          use {{#}}, the task's number"
     )]
     SlotOfFile(String),
-    /// Standard input is redirected from a file, but the command reads no arguments from it.
+    /// Standard input has data, but the command reads no arguments from it.
     #[error(
-        "standard input is a file: take arguments from its lines with :::: -, or write < /dev/null"
+        "standard input has data, which no task reads; end the command with :::: - to take \
+         arguments from its lines, use `muster exec` to pass it to one program, or write < /dev/null"
     )]
     UnusedInput,
     /// A row or a value of a table is ambiguous.
@@ -121,3 +140,7 @@ pub enum InvalidArguments {
     #[error("the sources of arguments have too many combinations; use fewer or shorter ones")]
     TooMany,
 }
+
+/// How to write braces that are not a placeholder.
+const AS_TEXT: &str =
+    "To pass such braces as text, quote the whole command, and put '' after the opening brace";

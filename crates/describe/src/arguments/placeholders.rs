@@ -142,6 +142,16 @@ impl PlaceholderText {
         })
     }
 
+    /// Returns the indices of the arguments that the placeholders stand for.
+    pub fn used_positions(&self) -> impl Iterator<Item = usize> {
+        self.placeholders().flat_map(|placeholder| match *placeholder {
+            Placeholder::Argument(Position::All(width), _) => 0..width,
+            Placeholder::Argument(Position::At(index), _) => index..index + 1,
+            Placeholder::Argument(Position::FromEnd(width, n), _) => width - n..width - n + 1,
+            Placeholder::Number { .. } | Placeholder::Total(_) | Placeholder::Slot => 0..0,
+        })
+    }
+
     /// Returns the placeholder if the text consists of nothing else.
     pub(super) fn only_placeholder(&self) -> Option<&Placeholder> {
         self.placeholders().next().filter(|_| self.pieces.len() == 1)

@@ -192,15 +192,12 @@ impl Group {
         self.columns.iter().map(Column::len).min().unwrap_or(0)
     }
 
-    /// Splits each list into several columns at `separator`. Returns warnings.
-    pub fn split_values(&mut self, separator: &ColumnSeparator) -> Vec<String> {
-        let mut warnings = Vec::new();
+    /// Splits each list into several columns at `separator`.
+    pub fn split_values(&mut self, separator: &ColumnSeparator) {
         for column in std::mem::take(&mut self.columns) {
             match column {
                 Column::Listed { name: None, values } if !self.is_table => {
-                    let (separator, warning) = separator.for_entries(&values);
-                    warnings.extend(warning);
-                    self.columns.extend(split_column(&values, &separator));
+                    self.columns.extend(split_column(&values, &separator.for_entries(&values)));
                 }
                 other @ (Column::Listed { .. }
                 | Column::Numbers { .. }
@@ -209,7 +206,6 @@ impl Group {
                 | Column::Repeated { .. }) => self.columns.push(other),
             }
         }
-        warnings
     }
 
     /// Takes the first value of each list as its name.
@@ -375,9 +371,13 @@ impl ArgumentSources {
         self.orders.iter().try_fold(index, |index, order| order.new_position(index))
     }
 
+    pub fn column_count(&self) -> usize {
+        self.columns().count()
+    }
+
     /// Returns the number of arguments per task.
     pub fn width(&self) -> usize {
-        self.columns().count() * self.combinations_per_task.unwrap_or(1) as usize
+        self.column_count() * self.combinations_per_task.unwrap_or(1) as usize
     }
 
     /// Returns the arguments of the task at `position`, counted from 0; `None` past the end.

@@ -1,9 +1,8 @@
-//! Reads argument tables that were written by hand or exported from a spreadsheet.
+//! Reads tables that were written by hand or exported from a spreadsheet.
 //!
-//! `records` splits the text into fields, `layout` detects the separator and the header, and
-//! `cells` checks the values. Data rows are never dropped, and values change only when decimal
-//! commas are converted. If a table is ambiguous, a warning or an error names the option that
-//! resolves the ambiguity.
+//! `records` splits the text into cells, `layout` finds the separator and the header, and `cells`
+//! checks the values. A table that can be read in two ways is refused, and the error names the
+//! option that settles it.
 
 mod cells;
 mod layout;
@@ -11,13 +10,13 @@ mod records;
 #[cfg(test)]
 mod tests;
 
+use muster_proto::os_text;
+use unicode_normalization::UnicodeNormalization;
+
 use super::column_separator::ColumnSeparator;
 use super::error::InvalidArguments;
 use super::sources::{Column, Group};
-use super::text_file::decode_table;
-use layout::{Layout, Purpose};
-use muster_proto::os_text;
-use records::Record;
+use layout::Layout;
 
 /// The user's options for reading a table.
 #[derive(Clone, Debug, Default)]
@@ -26,8 +25,10 @@ pub struct TableOptions {
     pub separator: Option<ColumnSeparator>,
     /// `--header`.
     pub header: HeaderPlace,
-    /// `--verbatim` or `--decimal-comma`.
-    pub cells: Cells,
+    /// `--verbatim`: all rows are data, and all values are meant as they are written.
+    pub is_verbatim: bool,
+    /// `--decimal-comma`: numbers such as `1.234,5` are converted to `1234.5`.
+    pub has_decimal_commas: bool,
 }
 
 /// Where the header row is.
@@ -45,121 +46,107 @@ pub enum HeaderPlace {
     Absent,
 }
 
-/// How cell values are interpreted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Cells {
-    /// The column separator decides whether commas are decimal marks. Doubtful values are reported.
-    #[default]
-    BySeparator,
-    /// No value is changed or reported.
-    Verbatim,
-    /// Commas in numbers are decimal marks. Points and spaces separate thousands, as in `1.234,5`.
-    DecimalComma,
+/// A table of arguments. Its rows may become tasks once [`Table::check`] has passed.
+#[derive(Debug)]
+pub struct Table {
+    file: String,
+    layout: Layout,
+    is_verbatim: bool,
 }
 
-/// An ambiguity in a table.
-#[derive(Debug)]
-struct TableAmbiguity {
+/// The reason why a table is refused.
+#[derive(Clone, Debug)]
+struct Refusal {
     line: u64,
     cause: String,
-    /// The options that resolve the ambiguity.
     remedy: String,
 }
 
-impl TableAmbiguity {
-    fn new(line: u64, cause: impl Into<String>, remedy: impl Into<String>) -> TableAmbiguity {
-        let cause = cause.into();
-        let remedy = remedy.into();
-        TableAmbiguity { line, cause, remedy }
+impl Table {
+    /// Reads a table. `used_names` are the column names and positions in the command's
+    /// placeholders, which help to identify the header.
+    ///
+    /// # Errors
+    /// Fails if `text` is not a table, its separator is unclear, or its rows differ in width.
+    pub fn read(
+        file: &str,
+        text: &str,
+        options: &TableOptions,
+        used_names: &[&str],
+    ) -> Result<Table, InvalidArguments> {
+        let to_error = |refusal: Refusal| refusal.into_error(file);
+        let mut layout = Layout::find(text, options, used_names).map_err(to_error)?;
+        layout.check_shape().map_err(to_error)?;
+        if options.has_decimal_commas {
+            cells::convert_decimal_commas(&mut layout);
+        }
+        Ok(Table { file: file.to_owned(), layout, is_verbatim: options.is_verbatim })
     }
 
-    fn into_error(self, file: &str, purpose: Purpose<'_>) -> InvalidArguments {
-        let what = match purpose {
-            Purpose::Arguments(_) => format!("{}; {}", self.cause, self.remedy),
-            Purpose::Measurements => self.cause,
+    pub fn to_group(&self) -> Group {
+        let Layout { header, rows, width, .. } = &self.layout;
+        let encode = |text: &str| os_text::encode(text.as_bytes()).into_owned();
+        let column = |index| Column::Listed {
+            name: header.as_ref().map(|names| encode(&String::from_iter(names.cell(index).nfc()))),
+            values: rows.iter().map(|row| encode(row.cell(index))).collect(),
         };
-        let file = file.to_owned();
-        let line = self.line;
-        InvalidArguments::UnclearTable { file, line, what }
+        Group { columns: (0..*width).map(column).collect(), is_table: true }
+    }
+
+    /// Checks the header, the rows, and the values of the columns that the tasks use.
+    ///
+    /// # Errors
+    /// Fails if a row may not be what it is taken for, or a program would misread a value.
+    pub fn check(&self, is_used: impl Fn(usize) -> bool) -> Result<(), InvalidArguments> {
+        let layout = &self.layout;
+        let mut refusal = layout.header_doubt.clone();
+        if !self.is_verbatim {
+            let mut used = (0..layout.width).filter(|column| is_used(*column));
+            refusal = refusal
+                .or_else(|| cells::find_row_without_data(layout))
+                .or_else(|| used.find_map(|column| cells::find_misleading(layout, column)));
+        }
+        refusal.map_or(Ok(()), |refusal| Err(refusal.into_error(&self.file)))
     }
 }
 
-/// Reads a table of arguments, and returns its columns and any warnings. `used_names` are the
-/// column names and positions in the command's placeholders, which help to identify the header.
-///
-/// # Errors
-/// Fails if `text` is not a table, its rows differ in width, or a number is ambiguous.
-pub fn read_table(
-    file: &str,
-    text: &str,
-    options: &TableOptions,
-    used_names: &[&str],
-) -> Result<(Group, Vec<String>), InvalidArguments> {
-    let (layout, warnings) = read(file, text, options, Purpose::Arguments(used_names))?;
-    let encode =
-        |record: &Record, index: usize| os_text::encode(record.text(index).as_bytes()).into_owned();
-    let column = |index| Column::Listed {
-        name: layout.header.as_ref().map(|header| encode(header, index)),
-        values: layout.rows.iter().map(|row| encode(row, index)).collect(),
-    };
-    let columns = (0..layout.width).map(column).collect();
-    let is_table = true;
-    Ok((Group { columns, is_table }, warnings))
+impl Refusal {
+    fn new(line: u64, cause: impl Into<String>, remedy: impl Into<String>) -> Refusal {
+        Refusal { line, cause: cause.into(), remedy: remedy.into() }
+    }
+
+    fn into_error(self, file: &str) -> InvalidArguments {
+        let what = format!("{}; {}", self.cause, self.remedy);
+        InvalidArguments::UnclearTable { file: file.to_owned(), line: self.line, what }
+    }
 }
 
-/// Reads a table of measurements for the simulator, and returns it as standard CSV with any
-/// warnings. Rows may be short, and lines that begin with `#` are comments.
+/// Reads a table of measurements for the simulator, and returns it as standard CSV. Rows may be
+/// short, lines that begin with `#` are comments, and numbers may have decimal commas.
 ///
 /// # Errors
 /// Fails if `text` is not a table, a row has units or totals, or a number is ambiguous.
-pub fn read_measurements(
-    file: &str,
-    text: &str,
-) -> Result<(String, Vec<String>), InvalidArguments> {
-    let (layout, warnings) = read(file, text, &TableOptions::default(), Purpose::Measurements)?;
+pub fn read_measurements(file: &str, text: &str) -> Result<String, InvalidArguments> {
+    // The simulator has no options for tables, so the remedy is omitted.
+    let to_error = |Refusal { line, cause, .. }| InvalidArguments::UnclearTable {
+        file: file.to_owned(),
+        line,
+        what: cause,
+    };
+    let lines = text.split_inclusive('\n');
+    let text = String::from_iter(lines.map(|line| if line.starts_with('#') { "\n" } else { line }));
+    // As if a command used the second column, so that blanks separate columns too.
+    let mut layout = Layout::find(&text, &TableOptions::default(), &["2"]).map_err(to_error)?;
+    if cells::has_decimal_commas(&layout).map_err(to_error)? {
+        cells::convert_decimal_commas(&mut layout);
+    }
+    if let Some(refusal) = cells::find_row_without_data(&layout) {
+        return Err(to_error(refusal));
+    }
     let mut output = csv::WriterBuilder::new().flexible(true).from_writer(Vec::new());
     for record in layout.header.iter().chain(&layout.rows) {
         // Writing to memory cannot fail.
-        drop(output.write_record(record.fields.iter().map(|field| &field.text)));
+        drop(output.write_record(&record.cells));
     }
-    let output = output.into_inner().unwrap_or_default();
-    Ok((String::from_utf8_lossy(&output).into_owned(), warnings))
-}
-
-fn read(
-    file: &str,
-    text: &str,
-    options: &TableOptions,
-    purpose: Purpose<'_>,
-) -> Result<(Layout, Vec<String>), InvalidArguments> {
-    let to_error = |ambiguity: TableAmbiguity| ambiguity.into_error(file, purpose);
-    let text = decode_table(text).map_err(|line| {
-        let cause = "its encoding is neither UTF-8 nor UTF-16";
-        to_error(TableAmbiguity::new(line as u64, cause, "save the table as UTF-8"))
-    })?;
-    let no_table = || InvalidArguments::NoTable { file: file.to_owned() };
-    let (mut layout, mut ambiguities) =
-        layout::find(&text, options, purpose).ok_or_else(no_table)?;
-    if let (Some(row), Purpose::Arguments(_)) = (layout.ragged_row(), purpose) {
-        return Err(InvalidArguments::Ragged {
-            file: file.to_owned(),
-            row: row.line as usize,
-            found: row.fields.len(),
-            wanted: layout.width,
-        });
-    }
-    if options.cells != Cells::Verbatim {
-        ambiguities
-            .extend(cells::convert_decimal_commas(&mut layout, options.cells).map_err(to_error)?);
-        match (purpose, cells::find_row_without_data(&layout)) {
-            (Purpose::Measurements, Some(ambiguity)) => return Err(to_error(ambiguity)),
-            (Purpose::Measurements, None) => {}
-            (Purpose::Arguments(_), ambiguity) => {
-                ambiguities.extend(ambiguity);
-                ambiguities.extend(cells::find_misleading_value(&layout));
-            }
-        }
-    }
-    let warnings = ambiguities.into_iter().map(|ambiguity| to_error(ambiguity).to_string());
-    Ok((layout, warnings.collect()))
+    Ok(String::from_utf8_lossy(&output.into_inner().unwrap_or_default()).into_owned())
 }

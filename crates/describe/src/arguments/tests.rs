@@ -163,9 +163,9 @@ fn placeholders_in_arguments_are_not_expanded() {
 
 #[test]
 fn placeholders_refer_to_columns_by_name() {
-    // A CSV file with a byte order mark, spaces around a column name, an empty row and quoted
+    // A CSV file with spaces around a column name, an empty row and quoted
     // cells. `{file.x.}` is the value of the column `file.x` without its extension.
-    let text = "\u{feff}temp, file.x ,note\r\n300,a.pdb,\"said \"\"hi\"\", left\"\r\n\r\n310,b.pdb,\"two\nlines\"\n";
+    let text = "temp, file.x ,note\r\n300,a.pdb,\"said \"\"hi\"\", left\"\r\n\r\n310,b.pdb,\"two\nlines\"\n";
     let sources = table(text);
     let command =
         ["e", "{temp}", "{file.x.}", "{note}", "{3}", "{#}", "{other}"].map(str::to_owned);
@@ -179,7 +179,7 @@ fn placeholders_refer_to_columns_by_name() {
 }
 
 #[test]
-fn braces_of_other_languages_stay_text_without_a_warning() {
+fn braces_of_other_languages_stay_text() {
     let sources = table("sample,n\nliver,3\n");
     for text in [
         "awk '{print}' x",
@@ -193,65 +193,81 @@ fn braces_of_other_languages_stay_text_without_a_warning() {
         r"curl -w '%{http_code}' && echo '\begin{document}' && git log @{u}",
         "python -c 'print(f\"{other} {x:>3}\")'",
         "f() { true; }; { f; }",
+        "grep -E '[0-9]{2}' out_{''7}.txt '{''file}'",
     ] {
         let line = CommandPattern::shell_line(&format!("{text} {{n}}"), Shell::default(), &sources);
-        assert_eq!(check_notation(&line, &[], &sources).unwrap(), [""; 0], "{text}");
+        check_notation(&line, &[], &sources, &|_| false).expect(text);
         // The command is `sh -c SCRIPT`, and only the appended `{n}` in the script is replaced.
         assert_eq!(line.fill(&sources.row(0).unwrap())[2], format!("{text} 3"));
     }
 }
 
 #[test]
-fn invalid_placeholders_cause_an_error_or_warning() {
+fn braces_that_look_like_a_placeholder_are_refused() {
     let sources = table("sample,n\nliver,3\n");
-    for (text, is_refused, expected) in [
-        ("e {= $_=uc =}", true, "Perl"),
-        ("e {= s/(?=a)/b/ =}", true, "Perl"),
-        ("e {= s/a/$x/ =}", true, "Perl"),
-        ("e {= s/a/b/e =}", true, "Perl"),
-        (r"e {= s/(a)/\U$1/ =}", true, "Perl"),
-        ("e {3}", true, "{3}"),
-        ("e {n} > '{3/.}'", true, "{3/.}"),
-        ("e x{=3 s/a/b/ =}", true, "{=3"),
-        ("e out/{file}.txt {#}", true, "{sample} {n}"),
-        ("e {n} {sampel/}", true, "{sample}?"),
-        ("e {n} --in={file}", false, "{file}"),
-        ("e {n} {3}.out", false, "{3}"),
-        ("e {n} {%.fq}", false, "--plus"),
-        ("e {n} '[0-9]{2}'", false, "{=2=}"),
-        ("e ${n} {sample}", false, "${n}"),
-        ("e {sample} {n:.2f}", false, "{n:.2f}"),
+    for (text, expected) in [
+        ("e {= $_=uc =}", "Perl"),
+        ("e {= s/(?=a)/b/ =}", "Perl"),
+        ("e {= s/a/$x/ =}", "Perl"),
+        ("e {= s/a/b/e =}", "Perl"),
+        (r"e {= s/(a)/\U$1/ =}", "Perl"),
+        ("e {3}", "{3}"),
+        ("e {n} > '{3/.}'", "{3/.}"),
+        ("e x{=3 s/a/b/ =}", "{=3"),
+        ("e out/{file}.txt {#}", "{sample} {n}"),
+        ("e {n} {sampel/}", "{sample}?"),
+        ("e {n} --in={file}", "{file}"),
+        ("e {n} {3}.out", "{3}"),
+        ("e {n} {%.fq}", "--plus"),
+        ("e ${n} {sample}", "${n}"),
+        ("e {sample} {n:.2f}", "{n:.2f}"),
     ] {
         let line = CommandPattern::shell_line(text, Shell::default(), &sources);
-        let result = check_notation(&line, &[], &sources);
-        assert_eq!(result.is_err(), is_refused, "{text}");
-        let message = result.map_or_else(|error| error.to_string(), |warnings| warnings.concat());
-        assert!(message.contains(expected), "{text}: {message}");
+        let error = check_notation(&line, &[], &sources, &|_| false).expect_err(text);
+        assert!(error.to_string().contains(expected), "{text}: {error}");
     }
 }
 
 #[test]
-fn shell_operator_in_program_arguments_causes_a_warning() {
+fn separate_shell_operators_are_refused_unless_the_program_expects_them() {
     let sources = table("a\nx\n");
-    let warns = |command: &str| {
+    let is_refused = |command: &str| {
         let words = Vec::from_iter(command.split(' ').map(str::to_owned));
-        let pattern = CommandPattern::new(&words, &sources);
-        !check_notation(&pattern, &[], &sources).unwrap().is_empty()
+        check_operators(&CommandPattern::new(&words, &sources), &words).is_err()
     };
-    for command in
-        ["e {} > f", "e {} 2>&1", "e >{}.out", "e {}; f", "e {}|wc", "cd d&& f {}", "e 'a' {}"]
-    {
-        assert!(warns(command), "{command}");
+    for command in [
+        "e {} > f",
+        "e {} 2>&1",
+        "e >{}.out",
+        "e {} >>all.txt",
+        "e {}; f",
+        "e {}|wc",
+        "cd d&& f {}",
+        "e 'a' {}",
+        "wc -l < {}",
+        "sort -n | head",
+        "grep -c > {} > n",
+        "tr a b < {}",
+        "find {} -exec e ; | wc",
+        "echo test > f",
+    ] {
+        assert!(is_refused(command), "{command}");
     }
     for command in [
         "find {} -exec e ;",
         "grep >chr1 {}",
+        "timeout 9 grep -A 1 > {}",
+        "tr | ,",
+        "cut -f 2 -d | {}",
+        "expr 1 > 2",
+        "perl -ne print; {}",
+        "e --sep ; -x >0.5",
         "e <{}>",
         "sed s/a/b/;p {}",
         "e u?a={}&b",
         "sh -c : >",
     ] {
-        assert!(!warns(command), "{command}");
+        assert!(!is_refused(command), "{command}");
     }
 }
 
@@ -285,25 +301,20 @@ fn shell_line_is_split_into_words_as_in_bash() {
 #[test]
 fn a_separator_is_a_pattern_unless_every_entry_contains_it() {
     // An entry is an argument to split, and `expected` is its parts joined with `|`.
-    for (separator, entry, expected, warns) in [
-        (" +", "a   b", "a|b", false),
-        ("|", "a| b", "a|b", false),
-        (".", "a.b", "a|b", false),
-        ("[,;]", "a;b,c", "a|b|c", false),
-        ("\\t", "a b\tc", "a b|c", false),
-        ("\\s*,\\s*", "a , b", "a|b", false),
-        ("||", "a||b", "a|b", false),
-        // This warns, because GNU parallel would take the separator as a pattern and split `a c`.
-        (" | ", "a c | b", "a c|b", true),
+    for (separator, entry, expected) in [
+        (" +", "a   b", "a|b"),
+        ("|", "a| b", "a|b"),
+        (".", "a.b", "a|b"),
+        ("[,;]", "a;b,c", "a|b|c"),
+        ("\\t", "a b\tc", "a b|c"),
+        ("\\s*,\\s*", "a , b", "a|b"),
+        ("||", "a||b", "a|b"),
+        (" | ", "a c | b", "a c|b"),
     ] {
         let mut group = Group::from(Column::unnamed(vec![entry.to_owned()]));
-        let warnings = group.split_values(&ColumnSeparator::parse(separator).unwrap());
+        group.split_values(&ColumnSeparator::parse(separator).unwrap());
         let row = ArgumentSources::new(vec![group]).unwrap().row(0).unwrap();
-        assert_eq!(
-            (row.values.join("|").as_str(), !warnings.is_empty()),
-            (expected, warns),
-            "{separator}"
-        );
+        assert_eq!(row.values.join("|"), expected, "{separator}");
     }
     assert!(ColumnSeparator::parse("(?<=a),").is_err());
 }
@@ -311,7 +322,7 @@ fn a_separator_is_a_pattern_unless_every_entry_contains_it() {
 /// Parses CSV text whose first row names the columns.
 fn table(text: &str) -> ArgumentSources {
     let options = TableOptions { header: HeaderPlace::First, ..TableOptions::default() };
-    let (group, _) = read_table("t.csv", text, &options, &["a"]).expect("a table");
+    let group = Table::read("t.csv", text, &options, &["a"]).expect("a table").to_group();
     ArgumentSources::new(vec![group]).expect("the row count fits in a u64")
 }
 

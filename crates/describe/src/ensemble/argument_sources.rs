@@ -9,8 +9,8 @@ use rustix::fs::FileType;
 use super::options::{file_option_values, other_option_values};
 use super::{EnsembleError, EnsembleSpec};
 use crate::arguments::{
-    ArgumentSources, Column, Group, HeaderPlace, InvalidArguments, has_list_placeholder,
-    join_expressions, names_in_braces, read_table, split_command_line,
+    ArgumentSources, Column, Group, HeaderPlace, InvalidArguments, Table, decode_text,
+    has_list_placeholder, join_expressions, names_in_braces, split_command_line,
 };
 
 /// A command line, split into the command and its argument sources.
@@ -18,7 +18,8 @@ pub(super) struct ParsedArguments {
     /// The words of the command.
     pub words: Vec<String>,
     pub sources: ArgumentSources,
-    pub warnings: Vec<String>,
+    /// The table of `--from-csv`, and the index of its first column in `sources`.
+    pub table: Option<(Table, usize)>,
 }
 
 /// Splits the command line of `spec`, and reads its argument lists.
@@ -27,14 +28,14 @@ pub(super) fn parse_arguments(spec: &EnsembleSpec) -> Result<ParsedArguments, En
         return Ok(ParsedArguments {
             words: spec.command.clone(),
             sources: map.sources()?,
-            warnings: Vec::new(),
+            table: None,
         });
     }
     if spec.is_verbatim {
         return Ok(ParsedArguments {
             words: spec.command.clone(),
             sources: ArgumentSources::default(),
-            warnings: Vec::new(),
+            table: None,
         });
     }
     let options = &spec.argument_options;
@@ -48,25 +49,21 @@ pub(super) fn parse_arguments(spec: &EnsembleSpec) -> Result<ParsedArguments, En
     let (command, command_line_groups) = split_command_line(&spec.command, &mut read, &parse_list)?;
     let command = join_expressions(command);
     let mut groups = Vec::new();
-    let mut warnings = Vec::new();
     if let Some(array) = &spec.array {
         groups.push(Group::from(Column::parse_array(array)?));
     }
     if let Some(file) = &spec.each_line {
         groups.push(Group::from(parse_list(&read_argument_file(file)?)));
     }
-    if let Some(file) = &spec.from_csv {
-        let table;
-        (table, warnings) = read_argument_table(spec, file, &command)?;
-        groups.push(table);
-    }
+    let table = spec.from_csv.as_ref().map(|file| read_table(spec, file, &command)).transpose()?;
+    groups.extend(table.as_ref().map(Table::to_group));
     groups.extend(command_line_groups);
     if groups.is_empty() && spec.may_read_stdin && takes_standard_input(spec, &command)? {
         groups.push(Group::from(parse_list(&read_argument_file("-")?)));
     }
     for group in &mut groups {
         if let Some(separator) = &options.table.separator {
-            warnings.extend(group.split_values(separator));
+            group.split_values(separator);
         }
         match options.table.header {
             HeaderPlace::First => group.take_names(),
@@ -76,6 +73,8 @@ pub(super) fn parse_arguments(spec: &EnsembleSpec) -> Result<ParsedArguments, En
             HeaderPlace::Line(_) | HeaderPlace::Unknown | HeaderPlace::Absent => {}
         }
     }
+    let earlier_groups = groups.iter().take_while(|group| !group.is_table);
+    let table = table.zip(Some(earlier_groups.map(|group| group.columns.len()).sum()));
     if options.is_linked && !groups.is_empty() {
         groups = vec![Group::link(groups)];
     }
@@ -84,15 +83,16 @@ pub(super) fn parse_arguments(spec: &EnsembleSpec) -> Result<ParsedArguments, En
     if options.has_plus {
         sources.enable_plus();
     }
-    Ok(ParsedArguments { words: command, sources, warnings })
+    Ok(ParsedArguments { words: command, sources, table })
 }
 
-fn read_argument_table(
+fn read_table(
     spec: &EnsembleSpec,
     file: &str,
     command: &[String],
-) -> Result<(Group, Vec<String>), InvalidArguments> {
-    let text = read_argument_file(file)?;
+) -> Result<Table, InvalidArguments> {
+    let text = decode_text(&os_text::decode(&read_argument_file(file)?))
+        .map_err(|source| InvalidArguments::File { file: file.to_owned(), source })?;
     let texts = command.iter().map(String::as_str);
     let texts = texts.chain(file_option_values(spec)).chain(other_option_values(spec));
     let used_names = Vec::from_iter(texts.flat_map(names_in_braces));
@@ -102,7 +102,7 @@ fn read_argument_table(
     let has_list =
         spec.each_line.is_some() || spec.command.iter().any(|word| word.starts_with(":::"));
     options.separator.take_if(|separator| has_list && !separator.is_in(&text));
-    read_table(file, &text, &options, &used_names)
+    Table::read(file, &text, &options, &used_names)
 }
 
 /// Reads a file of arguments; `-` is standard input.

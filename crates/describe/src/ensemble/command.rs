@@ -25,7 +25,6 @@ pub(super) struct ParsedCommand {
     pub unsent_program: Option<String>,
     /// The program name, from which the default task category is derived.
     pub program: String,
-    pub warning: Option<String>,
 }
 
 impl ParsedCommand {
@@ -66,7 +65,6 @@ impl ParsedCommand {
         } else {
             given_pattern.with_appended_arguments(sources)
         };
-        let has_unused_shell = shell_command.is_none() && !shell.is_default();
         let mut command = ParsedCommand {
             program: shell_command.map_or_else(|| words[0].clone(), |_| given_pattern.first_word()),
             pattern: given_pattern.clone(),
@@ -74,11 +72,6 @@ impl ParsedCommand {
             words: words.to_vec(),
             renamed_files: Vec::new(),
             unsent_program: None,
-            warning: has_unused_shell.then(|| {
-                "--shell has no effect on a command with separate arguments; put the whole command in \
-                 one pair of quotes"
-                    .to_owned()
-            }),
         };
         if shell_command.is_none() && spec.map.is_none() {
             command.rename_files(sources, entries);

@@ -1,12 +1,16 @@
 //! Parses the task options that may contain placeholders: environment variables, inputs and
 //! outputs. For example, the `{}` in `--output {}.out` stands for each task's argument.
 
+use std::collections::BTreeSet;
+
 use muster_proto::task::{OutputLocation, WHOLE_DIRECTORY};
 
+use super::argument_sources::ParsedArguments;
 use super::input::{InputOption, InputOptionKind};
 use super::{EnsembleError, EnsembleSpec, OutputOption};
 use crate::arguments::{
     ArgumentSources, CommandPattern, InvalidArguments, PlaceholderText, check_notation,
+    check_operators,
 };
 use crate::sandbox_path::is_current_dir;
 
@@ -43,12 +47,13 @@ pub(super) fn other_option_values(spec: &EnsembleSpec) -> impl Iterator<Item = &
     variables.chain(spec.row_options.iter().map(|(_, text)| text.as_str()))
 }
 
-/// Checks the placeholders in the command and its options, and returns any warnings.
+/// Checks the placeholders in the command and its options, and the cells of a table that they use.
 pub(super) fn check_placeholders(
     spec: &EnsembleSpec,
     command: &CommandPattern,
-    sources: &ArgumentSources,
-) -> Result<Vec<String>, EnsembleError> {
+    arguments: &ParsedArguments,
+) -> Result<(), EnsembleError> {
+    let ParsedArguments { words, sources, table } = arguments;
     let parse = |text| PlaceholderText::new(text, sources);
     // A file name cannot contain `{%}`, the slot number, which is unknown until the task starts.
     if let Some(text) = file_option_values(spec).find(|text| parse(text).has_slot()) {
@@ -56,7 +61,20 @@ pub(super) fn check_placeholders(
     }
     let texts =
         Vec::from_iter(file_option_values(spec).chain(other_option_values(spec)).map(parse));
-    Ok(check_notation(command, &texts, sources)?)
+    let is_set = |name: &str| {
+        spec.settings.environment.iter().any(|(declared, _)| declared == name)
+            || std::env::vars_os().any(|(exported, _)| exported == name)
+    };
+    check_notation(command, &texts, sources, &is_set)?;
+    check_operators(command, words)?;
+    if let Some((table, first_column)) = table {
+        let positions = texts.iter().flat_map(PlaceholderText::used_positions);
+        let positions = positions.chain(command.used_positions());
+        // With `-N`, a task's arguments pass through all columns several times.
+        let used = BTreeSet::from_iter(positions.map(|position| position % sources.column_count()));
+        table.check(|column| used.contains(&(first_column + column)))?;
+    }
+    Ok(())
 }
 
 pub(super) fn input_options(spec: &EnsembleSpec, sources: &ArgumentSources) -> Vec<InputOption> {

@@ -5,7 +5,7 @@ mod parity;
 mod row_value;
 
 use clap::Args;
-use muster_describe::arguments::{Cells, ColumnSeparator, HeaderPlace, Shell, TableOptions};
+use muster_describe::arguments::{ColumnSeparator, HeaderPlace, Shell, TableOptions};
 use muster_describe::ensemble::{ArgumentOptions, EnsembleSpec, RowOption};
 use muster_describe::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_describe::sandbox_path::is_current_dir;
@@ -81,17 +81,12 @@ pub struct TaskArgs {
     /// give the line number of the header, or `none`
     #[arg(long, value_name = ":|LINE|none", value_parser = parse_header, help_heading = "Sources of arguments")]
     header: Option<HeaderPlace>,
-    /// Use a table's rows and values unchanged: do not convert decimal commas or print warnings
+    /// Accept a table's rows and values as they are, even if they look like totals, units or numbers with a
+    /// decimal comma
     #[arg(long, requires = "from_csv", help_heading = "Sources of arguments")]
     verbatim: bool,
-    /// Convert decimal commas in the table, so that 1.250,5 becomes 1250.5 [default: on if the
-    /// table is separated by semicolons or tabs]
-    #[arg(
-        long,
-        requires = "from_csv",
-        conflicts_with = "verbatim",
-        help_heading = "Sources of arguments"
-    )]
+    /// Convert decimal commas in the table, so that 1.250,5 becomes 1250.5
+    #[arg(long, requires = "from_csv", help_heading = "Sources of arguments")]
     decimal_comma: bool,
     /// Pair the sources instead of running every combination: the first task gets the first
     /// argument of each source, and so on. Shorter sources repeat
@@ -368,11 +363,8 @@ impl TaskArgs {
                 table: TableOptions {
                     separator: self.separator.clone(),
                     header: self.header.unwrap_or_default(),
-                    cells: match (self.verbatim, self.decimal_comma) {
-                        (true, _) => Cells::Verbatim,
-                        (false, true) => Cells::DecimalComma,
-                        (false, false) => Cells::BySeparator,
-                    },
+                    is_verbatim: self.verbatim,
+                    has_decimal_commas: self.decimal_comma,
                 },
                 has_plus: self.plus,
                 is_linked: self.link,

@@ -40,11 +40,11 @@ use crate::args::values::{os_text_parser, parse_span};
 use crate::args::{
     AfterArgs, BadSelector, CatalogAddressArgs, EventSource, LAST_RUN, MasterAddressArgs,
     PlanningArgs, ReceiveArgs, Replay, SubmitArgs, TaskArgs, TaskHosts, read_history,
+    refuse_late_option, refuse_unread_input,
 };
 use crate::output::{
-    PrintStyle, ProgressPrinter, RunPrinter, StreamFormat, Streams, UnreadPipe,
-    hint_at_expanded_input, print_note, print_warnings, report_kept, report_nothing_to_run,
-    run_on_done, warn_of_late_option, write_page,
+    PrintStyle, ProgressPrinter, RunPrinter, StreamFormat, Streams, hint_at_expanded_input,
+    print_note, print_warnings, report_kept, report_nothing_to_run, run_on_done, write_page,
 };
 use crate::runtime::{Interrupt, runtime};
 
@@ -145,10 +145,14 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     let master = args.running_master();
     args.check_nodes(&spec.command)?;
     let job_log = JobLogPath::new(args.joblog.as_deref(), &spec.command)?;
+    let is_typed = planning.replay.is_none();
+    if is_typed {
+        refuse_late_option::<RunArgs>(&spec.command)?;
+    }
     let mut plan = args.plan(&spec, &job_log)?;
-    // Warn, before or after the run, if data is piped to standard input and nothing reads it.
-    let mut pipe = UnreadPipe::default();
-    pipe.check();
+    if is_typed {
+        refuse_unread_input()?;
+    }
     if planning.is_plain_dry_run() {
         return planning.print_tasks(plan, &spec, &master);
     }
@@ -196,7 +200,6 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     let hint = hint_at_expanded_input(&spec, &plan.ensemble);
     let exit = runtime.block_on(execute(args, plan, &job_log, &kept_tasks));
     print_warnings(hint.filter(|_| matches!(exit, Ok(ExitCode::Failed))));
-    pipe.check();
     // Shut down without waiting for a thread that may still be hashing a file.
     runtime.shutdown_background();
     exit.inspect(|exit| run_on_done(args.on_done.as_deref(), *exit))
@@ -346,7 +349,6 @@ impl RunArgs {
         // A table is a file with one row of arguments per task.
         plan.start.table =
             (self.tasks.has_table() && !self.is_embedded()).then(|| table_digest(&plan.ensemble));
-        print_warnings(warn_of_late_option::<RunArgs>(spec));
         print_warnings(plan.ensemble.take_warnings());
         plan.ensemble.check_outputs_writable(&plan.output_dir)?;
         Ok(plan)

@@ -13,11 +13,11 @@ use muster_proto::wire::QueueSize;
 use serde_json::json;
 
 use crate::args::failure_limit::HaltCondition;
-use crate::args::{RECONNECT_TIMEOUT, format_ranges};
+use crate::args::{RECONNECT_TIMEOUT, format_ranges, refuse_late_option, refuse_unread_input};
 use crate::error::EarlierMaster;
 use crate::output::{
-    UnreadPipe, hint_at_expanded_input, print_note, print_warnings, report_kept,
-    report_nothing_to_run, stdout_error, warn_of_excluded, warn_of_late_option,
+    hint_at_expanded_input, print_note, print_warnings, report_kept, report_nothing_to_run,
+    stdout_error, warn_of_excluded,
 };
 use crate::receive::{People, WaitSelection, Waiter};
 use crate::runtime::runtime;
@@ -33,9 +33,15 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     // A dry run also works if no master is selected.
     let master_name =
         args.master.name().or_else(|error| planning.dry_run.then(String::new).ok_or(error))?;
+    let is_typed = planning.replay.is_none();
+    if is_typed {
+        refuse_late_option::<SubmitArgs>(&spec.command)?;
+    }
     let mut plan = args.plan(&spec, &master_name)?;
+    if is_typed {
+        refuse_unread_input()?;
+    }
     let context = args.context(&spec, &args.master, &plan.start)?;
-    print_warnings(warn_of_late_option::<SubmitArgs>(&spec));
     print_warnings(plan.ensemble.take_warnings());
     plan.ensemble_mut().set_dependencies(
         context.predecessors.iter().cloned().chain(args.after.outputs()).collect(),
@@ -78,7 +84,6 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     let has_failed = args.wait && exit == ExitCode::Failed;
     print_warnings(related_files.unwrap_or_default().describe(Syntax::CommandLine, has_failed));
     print_warnings(hint.filter(|_| has_failed));
-    UnreadPipe::default().check();
     Ok(report_kept(&kept_tasks, exit))
 }
 

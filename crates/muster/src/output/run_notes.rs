@@ -1,12 +1,8 @@
 //! Prints the warnings and notes about a command's tasks.
 
-use std::io;
-use std::os::fd::AsFd as _;
-
 use muster_describe::ensemble::{Ensemble, EnsembleSpec};
 use muster_proto::os_text;
 use muster_report::escape::escape_control;
-use rustix::fs::FileType;
 
 /// Prints a line to standard error.
 pub fn print_note(note: &str) {
@@ -33,55 +29,4 @@ pub fn hint_at_expanded_input(spec: &EnsembleSpec, ensemble: &Ensemble) -> Optio
              a pattern of --input, put the pattern in quotes"
         )
     })
-}
-
-/// Returns a warning if one of Muster's options appears after `:::`, among the task arguments.
-pub fn warn_of_late_option<Options: clap::Args>(spec: &EnsembleSpec) -> Option<String> {
-    let command = std::cell::LazyCell::new(|| Options::augment_args(clap::Command::new("muster")));
-    let is_option = |argument: &&String| {
-        let name = argument.split('=').next().unwrap_or(argument);
-        match name.strip_prefix("--") {
-            Some(long) => command.get_arguments().any(|option| option.get_long() == Some(long)),
-            None => name.strip_prefix('-').is_some_and(|short| {
-                let short =
-                    short.trim_end_matches(|digit: char| digit.is_ascii_digit()).parse::<char>();
-                short.is_ok_and(|short| {
-                    command.get_arguments().any(|option| option.get_short() == Some(short))
-                })
-            }),
-        }
-    };
-    let argument =
-        spec.command.iter().skip_while(|argument| !argument.starts_with(":::")).find(is_option)?;
-    Some(format!(
-        "{argument} follows :::, so it is an argument for a task; Muster's options go before the command"
-    ))
-}
-
-/// Warns once if data is piped to standard input, because tasks do not read it.
-#[derive(Debug, Default)]
-pub struct UnreadPipe {
-    has_warned: bool,
-}
-
-impl UnreadPipe {
-    /// Checks for unread data. Call this at the start and end of a command, because the writer may
-    /// be slow.
-    pub fn check(&mut self) {
-        let stdin = io::stdin();
-        let metadata = rustix::fs::fstat(stdin.as_fd());
-        let is_pipe =
-            metadata.is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo);
-        if !self.has_warned
-            && is_pipe
-            && rustix::io::ioctl_fionread(&stdin).is_ok_and(|bytes| bytes > 0)
-        {
-            self.has_warned = true;
-            print_warnings([
-                "standard input is a pipe with data, which no task reads; end the command with \
-                 :::: - to take arguments from its lines, or with < /dev/null"
-                    .to_owned(),
-            ]);
-        }
-    }
 }

@@ -207,11 +207,6 @@ def test_an_interrupt_prints_the_command_that_resumes():
     assert Path("log").read_text().split() == ["1", "2", "2"]
 
 
-def test_an_option_among_the_arguments_is_named():
-    assert "--resume follows :::" in shell("muster run --dry-run echo ::: 1 --resume").stderr
-    assert shell("muster run --dry-run echo --resume ::: -1 -0.5 --fast").stderr == ""
-
-
 @pytest.mark.parametrize("output", ["out", ".", "o*"])
 def test_a_result_keeps_its_file_when_a_later_map_takes_the_path(output):
     first, second = (muster.map("echo {t} > out", t=[t], output=output)[0] for t in (1, 2))

@@ -206,7 +206,6 @@ impl ParsedJobs {
 /// # Errors
 /// Fails if there are no jobs, or most rows are invalid.
 pub fn read(name: &str, text: &str, defaults: &JobKind) -> Result<JobList, InvalidJobs> {
-    let text = text.trim_start_matches(BYTE_ORDER_MARK);
     let mut parsed = ParsedJobs::default();
     if wfformat::is_json(text) {
         parsed.jobs = wfformat::read(text, defaults)?;
@@ -263,7 +262,6 @@ fn check_submitters(jobs: &[ParsedJob]) -> Result<(), InvalidJobs> {
 /// Returns whether `text` is in a supported format other than CSV. The caller may normalise a CSV
 /// export from a spreadsheet, but must leave these formats unchanged.
 pub fn has_fixed_format(text: &str) -> bool {
-    let text = text.trim_start_matches(BYTE_ORDER_MARK);
     wfformat::is_json(text)
         || transactions::is_log(text)
         || swf::is_swf(text)
@@ -279,7 +277,6 @@ pub fn category_name(text: &str) -> String {
     plain.take(CATEGORY_CHARS_MAX).collect()
 }
 
-const BYTE_ORDER_MARK: char = '\u{feff}';
 const SACCT_COMMAND: &str =
     "sacct -P -o JobID,JobName,User,Submit,State,Elapsed,AllocTRES,Timelimit";
 /// The maximum number of jobs: ten times as many as in the longest logs of the Parallel Workloads

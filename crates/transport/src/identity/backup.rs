@@ -134,12 +134,9 @@ pub fn restore_backup<E: From<IdentityError>>(
 impl Backup {
     fn parse(text: &str) -> Result<Backup, IdentityError> {
         let invalid = |message: &str| IdentityError::Backup(message.to_owned());
-        let backup: Backup =
-            serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|_| {
-                invalid(
-                    "the file is not a backup written by `muster key backup`, or it is truncated",
-                )
-            })?;
+        let backup: Backup = serde_json::from_str(text).map_err(|_| {
+            invalid("the file is not a backup written by `muster key backup`, or it is truncated")
+        })?;
         let has_valid_keys = backup.members.keys().all(|key| key.parse::<Digest>().is_ok());
         let is_deployment_damaged = backup
             .deployment

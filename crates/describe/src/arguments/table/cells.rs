@@ -1,46 +1,93 @@
-//! Classifies the values of a table, converts decimal commas, and detects misleading values.
+//! Classifies the values of a table, and finds the rows and values that are not ordinary data.
 
+use unicode_normalization::is_nfc;
+
+use super::Refusal;
 use super::layout::Layout;
 use super::records::Record;
-use super::{Cells, TableAmbiguity};
 
-/// The kind of a cell value. From `Word` to `Number`, the kinds look less and less like a column
-/// name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum ValueKind {
-    /// An empty cell, or a marker such as `NA`.
-    Missing,
+/// What the first row of a table is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FirstRow {
+    Header,
+    Data,
+    Doubtful,
+}
+
+/// The kind of a value. From `Word` to `Number`, the kinds look less and less like a column name.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum ValueKind {
+    /// An empty cell, or a word that often stands in for a value, such as `NA` or `auto`.
+    Marker,
     Word,
-    /// A word with digits, such as `run12`.
-    Code,
     /// A word with a dot or a slash.
     Path,
     Number,
 }
 
 impl ValueKind {
-    pub(super) fn of(text: &str) -> ValueKind {
-        const MISSING: [&str; 7] = ["", "-", "na", "n/a", "nan", "null", "none"];
-        if MISSING.iter().any(|marker| marker.eq_ignore_ascii_case(text)) {
-            ValueKind::Missing
-        } else if parse_number(text).is_some() {
+    fn of(text: &str) -> ValueKind {
+        const MARKERS: &str = "- ? na n/a n.a. nan nd n.d. nil null none missing unknown tbd inf \
+            infinity unlimited all auto default off no false baseline blank control ctrl untreated";
+        if parse_number(text).is_some() {
             ValueKind::Number
+        } else if text.is_empty() || MARKERS.split(' ').any(|word| word.eq_ignore_ascii_case(text))
+        {
+            ValueKind::Marker
         } else if text.contains(['.', '/']) {
             ValueKind::Path
-        } else if text.contains(|character: char| character.is_ascii_digit()) {
-            ValueKind::Code
         } else {
             ValueKind::Word
         }
     }
+
+    /// Returns the most name-like kind in a column, ignoring markers.
+    fn of_column(rows: &[Record], column: usize) -> ValueKind {
+        let kinds = rows.iter().take(SAMPLED_ROWS_MAX).map(|row| ValueKind::of(row.cell(column)));
+        kinds.filter(|kind| *kind != ValueKind::Marker).min().unwrap_or(ValueKind::Marker)
+    }
 }
 
-/// Returns the kind of a column: the most name-like kind of its values, ignoring missing values.
-/// For example, a column with both words and numbers has the kind `Word`.
-pub(super) fn column_kind(rows: &[Record], column: usize) -> ValueKind {
-    let kinds = rows.iter().map(|row| ValueKind::of(row.text(column)));
-    let lowest_kind = kinds.filter(|kind| *kind != ValueKind::Missing).min();
-    lowest_kind.unwrap_or(ValueKind::Missing)
+/// Classifies the first of `rows`. A header has only names, and one of them is above numbers or
+/// paths. Data has no such name, and has a value that is like the value below it.
+pub(super) fn classify_first_row(rows: &[Record]) -> FirstRow {
+    let Some((first, below)) = rows.split_first() else {
+        return FirstRow::Doubtful;
+    };
+    let columns = || 0..first.cells.len();
+    let kind = |column| ValueKind::of(first.cell(column));
+    let is_like_next = |column| {
+        let text = first.cell(column);
+        let next = below.first().map_or("", |row| row.cell(column));
+        let without_digits = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+        match kind(column) {
+            ValueKind::Marker => false,
+            ValueKind::Number => true,
+            ValueKind::Path if text.rsplit('.').next() == next.rsplit('.').next() => true,
+            // For example `run1` above `run2`.
+            ValueKind::Path | ValueKind::Word => without_digits(text) == without_digits(next),
+        }
+    };
+    let is_name = |column| {
+        let text = first.cell(column).trim_start_matches(['#', '_', ' ']);
+        text.starts_with(char::is_alphabetic) && kind(column) != ValueKind::Marker
+    };
+    // In a single column of paths, a word may be a file such as `README`.
+    let is_above_values = |column| {
+        let kind_below = ValueKind::of_column(below, column);
+        kind(column) < kind_below && (kind_below == ValueKind::Number || first.cells.len() > 1)
+    };
+    if columns().any(|column| is_name(column) && is_above_values(column)) {
+        // The index column of an exported data frame has no name.
+        let is_index = |column| column == 0 && first.cell(0).is_empty();
+        let is_clear =
+            columns().all(|column| is_index(column) || is_name(column) && !is_like_next(column));
+        return if is_clear { FirstRow::Header } else { FirstRow::Doubtful };
+    }
+    // Rising numbers after a label may be names, as in `country,2019,2020`.
+    let numbers = Vec::from_iter(first.cells.iter().filter_map(|cell| parse_number(cell)));
+    let is_series = !is_like_next(0) && numbers.len() > 1 && numbers.is_sorted_by(|a, b| a < b);
+    if columns().any(is_like_next) && !is_series { FirstRow::Data } else { FirstRow::Doubtful }
 }
 
 /// Parses a number with a decimal point or a decimal comma.
@@ -74,143 +121,138 @@ fn with_decimal_point(text: &str) -> Option<String> {
     parse_number(&plain).map(|_| plain.replace(',', "."))
 }
 
-/// Replaces decimal commas with points. Unless the user asked for this with `--decimal-comma`, the
-/// table's separator decides:
-///
-/// - With `;`, the commas are converted.
-/// - With a tab or `|`, they are converted with a warning, because they might not be decimal marks.
-/// - With any other separator, the table is left alone.
-///
-/// # Errors
-/// Fails if a comma or point in a number could be a thousands separator.
-pub(super) fn convert_decimal_commas(
-    layout: &mut Layout,
-    cells: Cells,
-) -> Result<Option<TableAmbiguity>, TableAmbiguity> {
-    const REMEDY: &str = "--decimal-comma converts such numbers, and --verbatim keeps them";
-    let separator = layout.separator.text().to_owned();
-    let is_requested = cells == Cells::DecimalComma;
-    // Whether a comma in a number is certain to be a decimal mark.
-    let is_certain = is_requested || separator == ";";
-    if !is_certain && !["\t", "|"].contains(&separator.as_str()) {
-        return Ok(None);
-    }
-    let mut ambiguity = None;
-    for column in 0..layout.width {
-        let values = || layout.rows.iter().map(|row| (row.line, row.text(column)));
-        let has_decimal_comma =
-            |text: &str| text.contains(',') && with_decimal_point(text).is_some();
-        let first_decimal = values().find(|(_, text)| has_decimal_comma(text));
-        // Leave a column alone if it contains a list such as `1,2,3`, because then `1,2` is a list
-        // too.
-        let is_list = |text: &str| {
-            text.contains(',')
-                && !has_decimal_comma(text)
-                && text.split(',').all(|part| parse_number(part).is_some())
-        };
-        if !is_requested && (first_decimal.is_none() || values().any(|(_, text)| is_list(text))) {
-            continue;
-        }
-        let may_have_thousands = |(_, text): &(u64, &str)| {
-            let (integer_part, _) = text.split_once(',').unwrap_or((text, ""));
-            has_thousands_separators(integer_part, &THOUSANDS_MARKS)
-                || !is_certain && has_thousands_separators(text, &[','])
-        };
-        if let Some((line, text)) = values().find(may_have_thousands).filter(|_| !is_requested) {
-            let cause = format!("a comma or point in {text:?} may separate thousands");
-            return Err(TableAmbiguity::new(line, cause, REMEDY));
-        }
-        if let Some((line, text)) = first_decimal.filter(|_| !is_certain && ambiguity.is_none()) {
-            let cause = format!("{text:?} is taken as {}", text.replace(',', "."));
-            ambiguity = Some(TableAmbiguity::new(line, cause, REMEDY));
-        }
-        for field in layout.rows.iter_mut().filter_map(|row| row.fields.get_mut(column)) {
-            field.text = with_decimal_point(&field.text).unwrap_or(std::mem::take(&mut field.text));
-        }
-    }
-    Ok(ambiguity)
+fn has_decimal_comma(text: &str) -> bool {
+    text.contains(',') && with_decimal_point(text).is_some()
 }
 
-/// Finds a row that is probably not data: a section heading, a first row with units, or a last row
-/// with totals.
-pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableAmbiguity> {
-    const REMEDY: &str =
-        "it runs as a task unless you remove it; --verbatim confirms that it is data";
-    const TOTALS: [&str; 7] = ["total", "totals", "grand total", "sum", "summe", "gesamt", "suma"];
-    let numeric_columns = |rows: &[Record]| {
-        let columns =
-            (0..layout.width).filter(|column| column_kind(rows, *column) == ValueKind::Number);
-        Vec::from_iter(columns.filter(|_| rows.len() > 1))
-    };
-    let is_heading = |row: &&Record| {
-        let text = row.text(0);
-        layout.width > 2 && row.filled_count() == 1 && text.starts_with('[') && text.ends_with(']')
-    };
-    if let Some(row) = layout.rows.iter().find(is_heading) {
-        let cause = "this row seems to begin another section of the file";
-        return Some(TableAmbiguity::new(row.line, cause, REMEDY));
-    }
-    let (first, rows_below) = layout.rows.split_first()?;
-    let numeric = numeric_columns(rows_below);
-    // The first row is a row of units if each of its cells is one of these:
-    // - `-`, or bracketed text such as `[kg]` or `(kg)`;
-    // - in a numeric column, plain text such as `kg`, provided that not all columns are numeric;
-    // - in any other column, an empty cell or a label such as `Units`.
-    let fits_unit_row = |column: usize| {
-        let text = first.text(column);
-        let is_dash_or_bracketed = text == "-" || text.starts_with(['[', '(']);
-        if numeric.contains(&column) {
-            is_dash_or_bracketed
-                || ValueKind::of(text) != ValueKind::Number
-                    && numeric.len() < layout.width
-                    && ValueKind::of(text) != ValueKind::Missing
-        } else {
-            is_dash_or_bracketed || text.is_empty() || text.to_lowercase().starts_with("unit")
+pub(super) fn convert_decimal_commas(layout: &mut Layout) {
+    for cell in layout.rows.iter_mut().flat_map(|row| &mut row.cells) {
+        if let Some(number) = with_decimal_point(cell) {
+            *cell = number;
         }
-    };
-    if !numeric.is_empty() && (0..layout.width).all(fits_unit_row) {
-        return Some(TableAmbiguity::new(first.line, "this row seems to have units", REMEDY));
     }
-    let (last, rows_above) = layout.rows.split_last()?;
-    let is_total_label =
-        |column| TOTALS.contains(&last.text(column).trim_end_matches(':').to_lowercase().as_str());
+}
+
+/// Returns whether a table of measurements has decimal commas. Fails if a comma or a point may then
+/// separate thousands. With semicolons between the cells, a comma is always a decimal mark.
+pub(super) fn has_decimal_commas(layout: &Layout) -> Result<bool, Refusal> {
+    let cells = || layout.rows.iter().flat_map(|row| row.cells.iter().map(|cell| (row.line, cell)));
+    if layout.separator.text() == "," || !cells().any(|(_, cell)| has_decimal_comma(cell)) {
+        return Ok(false);
+    }
+    let marks: &[char] = if layout.separator.text() == ";" { &['.'] } else { &['.', ','] };
+    cells().find(|(_, cell)| has_thousands_separators(cell, marks)).map_or(
+        Ok(true),
+        |(line, cell)| {
+            Err(Refusal::new(
+                line,
+                format!("a comma or point in {cell:?} may separate thousands"),
+                "",
+            ))
+        },
+    )
+}
+
+/// Finds a row that is probably not data: a repeated header, a section heading, a first row with
+/// units, or a last row with totals.
+pub(super) fn find_row_without_data(layout: &Layout) -> Option<Refusal> {
+    let refuse = |row: &Record, cause: &str| {
+        Some(Refusal::new(row.line, cause, "remove it, or add --verbatim if it is data"))
+    };
+    for row in &layout.rows {
+        let text = row.cell(0);
+        if layout.header.as_ref().is_some_and(|header| header.cells == row.cells) {
+            return refuse(row, "this row repeats the header");
+        }
+        if text.starts_with('[')
+            && text.ends_with(']')
+            && layout.width > 2
+            && row.filled_count() == 1
+        {
+            return refuse(row, "this row seems to begin another section of the file");
+        }
+    }
+    let (first, below) = layout.rows.split_first()?;
+    if layout.header.is_some() && has_units(first, below) {
+        return refuse(first, "this row seems to have units");
+    }
+    let (last, above) = layout.rows.split_last()?;
+    if has_totals(last, above) { refuse(last, "this row seems to have totals") } else { None }
+}
+
+/// Returns whether a row has units such as `kg` or `-` above numbers, and no data elsewhere.
+fn has_units(row: &Record, below: &[Record]) -> bool {
+    let mut has_unit = false;
+    for (column, text) in row.cells.iter().enumerate().filter(|(_, text)| !text.is_empty()) {
+        let is_numeric = ValueKind::of_column(below, column) == ValueKind::Number;
+        let is_text = matches!(ValueKind::of(text), ValueKind::Word | ValueKind::Path);
+        let is_label = text.to_lowercase().starts_with("unit");
+        if !(text == "-" || text.starts_with(['[', '(']) || is_label || is_numeric && is_text) {
+            return false;
+        }
+        has_unit |= is_numeric;
+    }
+    has_unit
+}
+
+/// Returns whether a row is labelled as a total, or has the sum of a column and no other label.
+fn has_totals(row: &Record, above: &[Record]) -> bool {
+    const LABELS: [&str; 6] = ["", "sum", "summe", "gesamt", "suma", "somme"];
+    let label = |cell: &str| cell.trim_end_matches(':').to_lowercase();
+    let is_total = |cell: &String| ["total", "totals", "grand total"].contains(&&*label(cell));
     // Accept a total that is within 0.1% of the sum of the values above it.
-    let is_sum = |column: &usize| {
-        let sum: f64 = rows_above.iter().filter_map(|row| parse_number(row.text(*column))).sum();
-        parse_number(last.text(*column))
-            .is_some_and(|total| (sum - total).abs() <= 1e-3 * sum.abs())
+    let is_sum = |column: usize| {
+        let sum: f64 = above.iter().filter_map(|row| parse_number(row.cell(column))).sum();
+        parse_number(row.cell(column)).is_some_and(|total| (sum - total).abs() < 1e-3 * sum.abs())
     };
-    let is_total =
-        (0..layout.width).any(is_total_label) && numeric_columns(rows_above).iter().any(is_sum);
-    is_total.then(|| TableAmbiguity::new(last.line, "this row seems to have totals", REMEDY))
+    let has_sum = || (0..row.cells.len()).any(is_sum);
+    !above.is_empty()
+        && (is_total(&row.cells[0]) && row.cells.iter().any(|cell| parse_number(cell).is_some())
+            || (LABELS.contains(&&*label(row.cell(0))) || row.cells.iter().any(is_total))
+                && has_sum())
 }
 
-/// Finds the first value that a program would read differently than a person does. The value is not
-/// changed.
-pub(super) fn find_misleading_value(layout: &Layout) -> Option<TableAmbiguity> {
-    let problem = |text: &str| {
-        let (integer_part, decimals) = text.split_once('.').unwrap_or((text, ""));
-        if has_thousands_separators(integer_part, &[',']) && parse_number(decimals).is_some() {
-            Some("has commas between thousands")
+/// Finds the first value of a column that a program would read differently than a person does.
+pub(super) fn find_misleading(layout: &Layout, column: usize) -> Option<Refusal> {
+    const KEEP: &str = "add --verbatim to pass it unchanged";
+    let values = || layout.rows.iter().map(|row| (row.line, row.cell(column)));
+    // In a column with a list such as `1,2,3`, the value `1,2` is a list too.
+    let has_list = values().any(|(_, text)| {
+        text.matches(',').count() > 1
+            && text.split(',').all(|part| parse_number(part).is_some())
+            && !has_thousands_separators(text, &[','])
+    });
+    values().find_map(|(line, text)| {
+        let (integer_part, decimals) = text.split_once('.').unwrap_or((text, "0"));
+        let is_full_width = |c: char| ('０'..='９').contains(&c) || "．－".contains(c);
+        let problem = if !has_list && has_decimal_comma(text) {
+            let number = with_decimal_point(text)?;
+            let cause = format!("{text:?} may have a decimal comma");
+            let remedy = format!("add --decimal-comma to pass {number}, or {KEEP}");
+            return Some(Refusal::new(line, cause, remedy));
+        } else if !has_list
+            && has_thousands_separators(integer_part, &[','])
+            && parse_number(decimals).is_some()
+        {
+            "commas between thousands"
         } else if text.is_ascii() {
-            None
-        } else if text.contains(['‘', '’', '“', '”', '–', '—']) {
-            Some("has the quotes or dashes of a word processor")
+            return None;
+        } else if text.contains(['‘', '’', '“', '”', '–', '—', '−']) {
+            "the curly quotes or dashes of a word processor"
         } else if text.contains(['\u{a0}', '\u{202f}']) {
-            Some("has a no-break space")
+            "a no-break space"
+        } else if text.chars().all(is_full_width) {
+            "full-width digits"
+        } else if !is_nfc(text) {
+            "an accent that is stored as a separate character (it is not in Unicode's form NFC)"
         } else {
-            let is_full_width =
-                |character: char| ('０'..='９').contains(&character) || "．－".contains(character);
-            text.chars().all(is_full_width).then_some("has full-width digits")
-        }
-    };
-    layout.rows.iter().find_map(|row| {
-        let (text, problem) =
-            row.fields.iter().find_map(|field| Some((&field.text, problem(&field.text)?)))?;
-        let cause = format!("{text:?} {problem}, and reaches the program as it is");
-        Some(TableAmbiguity::new(row.line, cause, "add --verbatim if that is intended"))
+            return None;
+        };
+        Some(Refusal::new(line, format!("{text:?} has {problem}"), format!("retype it, or {KEEP}")))
     })
 }
 
+/// Maximum number of rows from which the kind of a column is determined.
+const SAMPLED_ROWS_MAX: usize = 1_000;
 /// The thousands separators that are used with a decimal comma.
 const THOUSANDS_MARKS: [char; 4] = ['.', ' ', '\u{a0}', '\u{202f}'];

@@ -1,338 +1,210 @@
-//! Detects a table's separator, its header, and any title rows above the header.
+//! Finds a table's separator, its header, and any title rows above the header.
 //!
 //! The table is parsed with each candidate separator. The best candidate gives rows of equal width
 //! and a header with a *used name*: a column name from the command's placeholders, such as `sample`
-//! in `echo {sample}`.
-//!
-//! Without a used name, the first row is a header if its values are more name-like than the values
-//! below them, such as `size` above numbers. From name-like to data-like, the kinds of values are
-//! `Word` (`liver`), `Code` (`run12`), `Path` (`a.fq`) and `Number`.
+//! in `echo {sample}`. Without a used name, the values decide whether the first row is a header.
 
-use super::cells::{ValueKind, column_kind};
-use super::records::{Record, Separator, read_records};
-use super::{HeaderPlace, TableAmbiguity, TableOptions};
+use std::cmp::Reverse;
 
-/// What a table is read for.
-#[derive(Clone, Copy)]
-pub(super) enum Purpose<'a> {
-    /// The rows fill a command with these placeholders, such as `sample` or the position `2`.
-    Arguments(&'a [&'a str]),
-    /// The simulator reads the table, and selects the columns itself.
-    Measurements,
-}
+use super::cells::{FirstRow, classify_first_row};
+use super::records::{Record, read_records};
+use super::{HeaderPlace, Refusal, TableOptions};
+use crate::arguments::column_separator::ColumnSeparator;
 
 /// One interpretation of a table.
+#[derive(Debug)]
 pub(super) struct Layout {
-    pub separator: Separator,
-    /// The title rows above the header, which are skipped.
-    titles: Vec<Record>,
+    pub separator: ColumnSeparator,
     pub header: Option<Record>,
     pub rows: Vec<Record>,
     pub width: usize,
-    /// Whether the header has a name that the command uses.
+    /// Set if `header` may be data, or there may be data above it.
+    pub header_doubt: Option<Refusal>,
+    /// Set if another separator fits as well.
+    separator_doubt: Option<Refusal>,
     has_used_name: bool,
-}
-
-/// Returns the best layout and its ambiguities; `None` if the text has no row, or an unclosed
-/// quote.
-pub(super) fn find(
-    text: &str,
-    options: &TableOptions,
-    purpose: Purpose<'_>,
-) -> Option<(Layout, Vec<TableAmbiguity>)> {
-    // Excel may write a first line such as `sep=;`, and a pasted table may have Markdown fences.
-    let (text, sep_line_separator) = strip_sep_line_or_fences(text);
-    let read = |separator| Layout::read(&text, separator, options.header, purpose);
-    let option_separator = options.separator.clone().map(|colsep| match colsep.text() {
-        " " | " +" | r"\s+" => Separator::Blanks,
-        _ => Separator::Pattern(colsep),
-    });
-    let mut ambiguities = Vec::new();
-    let mut layout = match option_separator.or(sep_line_separator) {
-        Some(separator) => read(separator)?,
-        None => {
-            let separators = ['\t', ';', ',', '|'].into_iter();
-            let separators =
-                separators.filter(|separator| *separator == ',' || text.contains(*separator));
-            let candidates = separators.filter_map(|separator| read(Separator::of(separator)));
-            // A table without any separator is treated as comma-separated with one column.
-            let candidates = candidates
-                .filter(|layout| layout.width > 1 || layout.separator.text() == ",")
-                .collect();
-            choose(candidates, || read(Separator::Blanks), purpose, &mut ambiguities)?
-        }
-    };
-    if options.header == HeaderPlace::Unknown {
-        ambiguities.extend(layout.describe_titles());
-        if !layout.has_used_name {
-            let ambiguity = layout.decide_on_header();
-            ambiguities.extend(ambiguity.filter(|_| matches!(purpose, Purpose::Arguments(_))));
-        }
-    }
-    Some((layout, ambiguities))
-}
-
-/// Chooses among the layouts with single-character separators and the whitespace-separated layout.
-fn choose(
-    mut candidates: Vec<Layout>,
-    read_with_whitespace: impl FnOnce() -> Option<Layout>,
-    purpose: Purpose<'_>,
-    ambiguities: &mut Vec<TableAmbiguity>,
-) -> Option<Layout> {
-    // The sort is stable, so ties go to the separator that was tried first.
-    candidates.sort_by_key(|layout| std::cmp::Reverse(layout.rank()));
-    let mut candidates = candidates.into_iter();
-    let best = candidates.next()?;
-    let mut runner_up = candidates.find(|layout| layout.width > 1 && layout.rank() == best.rank());
-    // If the best layout fits poorly, try whitespace as the separator. That layout wins if the
-    // command uses one of its names, or more than its first column. Otherwise it is the runner-up,
-    // which causes a warning.
-    if !best.has_used_name && (best.width == 1 || best.ragged_row().is_some()) {
-        let blanks = read_with_whitespace().filter(|layout| {
-            layout.has_used_name || layout.width > 1 && layout.ragged_row().is_none()
-        });
-        let is_needed = |blanks: &Layout| blanks.has_used_name || uses_second_column(purpose);
-        match blanks {
-            Some(blanks) if is_needed(&blanks) => return Some(blanks),
-            blanks => runner_up = runner_up.or(blanks.filter(|layout| !layout.rows.is_empty())),
-        }
-    }
-    // Do not warn about commas in a semicolon-separated table, where they are decimal marks.
-    let is_decimal =
-        |runner_up: &Layout| best.separator.text() == ";" && runner_up.separator.text() == ",";
-    if let Some(runner_up) = runner_up.filter(|runner_up| !is_decimal(runner_up)) {
-        let [used, other] =
-            [&best, &runner_up].map(|layout| layout.separator.text().replace('\t', r"\t"));
-        ambiguities.push(TableAmbiguity::new(
-            best.first_line(),
-            format!("both '{used}' and '{other}' could separate the fields, and '{used}' is used"),
-            format!("choose with --colsep '{used}' or --colsep '{other}'"),
-        ));
-    }
-    Some(best)
-}
-
-fn uses_second_column(purpose: Purpose<'_>) -> bool {
-    let is_beyond_first =
-        |name: &&str| name.parse::<i32>().is_ok_and(|position| !matches!(position, 0 | 1));
-    match purpose {
-        Purpose::Arguments(names) => names.iter().any(is_beyond_first),
-        Purpose::Measurements => true,
-    }
-}
-
-/// How well a layout fits a table. Ranks are compared field by field, and the highest wins.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct LayoutRank {
-    /// Whether a column has a name that the command uses.
-    has_used_name: bool,
-    /// Whether there are several columns, or a single named column with one value in each row.
-    has_usable_columns: bool,
-    is_rectangular: bool,
 }
 
 impl Layout {
-    fn read(
+    /// Returns the layout that fits the text best.
+    pub(super) fn find(
         text: &str,
-        separator: Separator,
-        header_place: HeaderPlace,
-        purpose: Purpose<'_>,
-    ) -> Option<Layout> {
-        let mut rows = read_records(text, &separator)?;
-        let used_names = match purpose {
-            Purpose::Arguments(names) => names,
-            Purpose::Measurements => {
-                rows.retain(|row| !row.is_comment());
-                &[]
-            }
-        };
-        let title_count = match header_place {
-            HeaderPlace::First | HeaderPlace::Absent => 0,
-            HeaderPlace::Line(line) => rows.partition_point(|row| row.line < line),
-            HeaderPlace::Unknown => {
-                find_named_header(&rows, used_names).unwrap_or_else(|| count_titles(&rows))
-            }
-        };
-        let titles = rows.drain(..title_count).collect();
-        let width = drop_empty_trailing_columns(&mut rows)?;
-        let header = (header_place != HeaderPlace::Absent).then(|| rows.remove(0));
-        Some(Layout {
-            has_used_name: header.as_ref().is_some_and(|header| has_any_name(header, used_names)),
-            separator,
-            titles,
-            header,
-            rows,
-            width,
-        })
-    }
-
-    /// Returns the first row whose width differs from the table's.
-    pub(super) fn ragged_row(&self) -> Option<&Record> {
-        self.rows.iter().find(|row| row.fields.len() != self.width)
-    }
-
-    fn rank(&self) -> LayoutRank {
-        let is_rectangular = self.ragged_row().is_none();
-        // Rank several ragged columns above a single column, so that a ragged table is reported as
-        // an error.
-        let has_columns = self.width > 1;
-        LayoutRank {
-            has_used_name: self.has_used_name,
-            has_usable_columns: has_columns || self.has_used_name && is_rectangular,
-            is_rectangular,
+        options: &TableOptions,
+        used_names: &[&str],
+    ) -> Result<Layout, Refusal> {
+        let read = |separator| Layout::read(text, separator, options.header, used_names);
+        if let Some(separator) = &options.separator {
+            return read(separator.clone());
         }
+        let mut candidates = Vec::new();
+        let mut first_refusal = None;
+        // A table without any separator is treated as comma-separated with one column.
+        for separator in ["\t", ";", ",", "|"] {
+            if separator == "," || text.contains(separator) {
+                match read(ColumnSeparator::literal(separator)) {
+                    Ok(layout) if layout.width == 1 && separator != "," => {}
+                    Ok(layout) => candidates.push(layout),
+                    Err(refusal) => first_refusal = first_refusal.or(Some(refusal)),
+                }
+            }
+        }
+        candidates.sort_by_key(|layout| Reverse(layout.rank()));
+        let mut candidates = candidates.into_iter();
+        let best = candidates.next();
+        let fits = |layout: &Layout| layout.has_used_name || layout.width > 1;
+        let mut rival = candidates.find(|layout| {
+            layout.width > 1 && Some(layout.rank()) == best.as_ref().map(Layout::rank)
+        });
+        if best.as_ref().is_none_or(|best| best.rank() < (false, true, true)) {
+            let blanks = read(ColumnSeparator::literal(" ")).ok();
+            let is_beyond_first = |name: &&str| name.parse::<i32>().is_ok_and(|index| index != 1);
+            match blanks.filter(|blanks| blanks.rank() >= (false, true, true)) {
+                Some(blanks) if blanks.has_used_name || used_names.iter().any(is_beyond_first) => {
+                    return Ok(blanks);
+                }
+                blanks => rival = rival.or(blanks),
+            }
+        }
+        let best = best.filter(|best| fits(best) || first_refusal.is_none());
+        let mut best = best.ok_or_else(|| first_refusal.expect("the comma is always tried"))?;
+        best.separator_doubt = rival.map(|rival| {
+            let [one, other] =
+                [&best, &rival].map(|layout| layout.separator.text().replace('\t', r"\t"));
+            Refusal::new(
+                best.header.iter().chain(&best.rows).next().map_or(1, |record| record.line),
+                format!("both '{one}' and '{other}' could be the separator"),
+                format!("choose with --colsep '{one}' or --colsep '{other}'"),
+            )
+        });
+        Ok(best)
     }
 
-    fn first_line(&self) -> u64 {
-        self.header.iter().chain(&self.rows).next().map_or(1, |record| record.line)
-    }
-
-    fn describe_titles(&self) -> Option<TableAmbiguity> {
-        let first = self.titles.first()?;
-        let header = self.first_line();
-        let title: String = first.text(0).chars().take(TITLE_CHARS_MAX).collect();
-        Some(TableAmbiguity::new(
-            first.line,
-            format!("the title {title:?} is skipped, and the table begins on line {header}"),
-            format!("add --header {header} if that is intended"),
+    /// Checks that all rows have the same width, and that no other separator fits as well.
+    pub(super) fn check_shape(&self) -> Result<(), Refusal> {
+        let Some(row) = self.ragged_row() else {
+            return self.separator_doubt.clone().map_or(Ok(()), Err);
+        };
+        Err(Refusal::new(
+            row.line,
+            format!(
+                "this row has {} fields, and the first row has {}",
+                row.cells.len(),
+                self.width
+            ),
+            "correct the row, or name the separator with --colsep and the line of the header with \
+             --header",
         ))
     }
 
-    /// Turns the header into a data row if its values have the same kinds as the rows below it.
-    /// Returns a warning unless the decision is clear.
-    fn decide_on_header(&mut self) -> Option<TableAmbiguity> {
-        let first = self.header.as_ref()?;
-        let line = first.line;
-        let votes = HeaderVotes::count(first, &self.rows);
-        let is_all_numbers =
-            (first.fields.iter()).all(|field| ValueKind::of(&field.text) == ValueKind::Number);
-        let matches_column =
-            |index| ValueKind::of(first.text(index)) == column_kind(&self.rows, index);
-        let matches_all_columns = (0..self.width).all(|index| {
-            matches_column(index) && ValueKind::of(first.text(index)) > ValueKind::Word
-        });
-        let remedy = format!("choose with --header {line} or --header none");
-        if votes.is_header() {
-            return None;
-        }
-        if is_all_numbers || votes.for_header == 0 && votes.for_data > 0 {
-            self.rows.splice(0..0, self.header.take());
-            let cause = "this row looks like data, so it runs, and the table has no header";
-            return (!is_all_numbers && !matches_all_columns)
-                .then(|| TableAmbiguity::new(line, cause, remedy));
-        }
-        let cause = "this row is taken as the header and does not run, but it could be data";
-        Some(TableAmbiguity::new(line, cause, remedy))
-    }
-}
-
-/// Counts of the columns that suggest that a row is a header, or that it is data.
-#[derive(Default)]
-struct HeaderVotes {
-    for_header: usize,
-    for_data: usize,
-    /// Whether the row has a number, or a substitute such as `NA`, above a numeric column.
-    has_numeric_value: bool,
-}
-
-impl HeaderVotes {
-    fn count(row: &Record, below: &[Record]) -> HeaderVotes {
-        let mut votes = HeaderVotes::default();
-        for index in 0..row.fields.len() {
-            let cell_kind = ValueKind::of(row.text(index));
-            let kind_below = column_kind(below, index);
-            // Ignore an empty first cell, because the index column of an exported data frame has no
-            // name.
-            let is_index = index == 0 && row.text(index).is_empty();
-            let is_number_substitute =
-                ["auto", "inf", "all", "default", "off"].contains(&row.text(index));
-            votes.has_numeric_value |= kind_below == ValueKind::Number
-                && !is_index
-                && (cell_kind == ValueKind::Missing || is_number_substitute);
-            if cell_kind == ValueKind::Missing || kind_below <= ValueKind::Word {
-                continue;
+    fn read(
+        text: &str,
+        separator: ColumnSeparator,
+        header_place: HeaderPlace,
+        used_names: &[&str],
+    ) -> Result<Layout, Refusal> {
+        let mut rows = read_records(text, &separator)?;
+        let named = find_named_header(&rows, used_names);
+        let (title_count, first_row) = match (header_place, named) {
+            (HeaderPlace::First, _) => (0, FirstRow::Header),
+            (HeaderPlace::Absent, _) => (count_comments(&rows), FirstRow::Data),
+            (HeaderPlace::Line(line), _) => {
+                (rows.partition_point(|row| row.line < line), FirstRow::Header)
             }
-            // A cell that is more name-like than the values below it suggests a header, like `size`
-            // above numbers. A path above paths, or a number above numbers, suggests data.
-            votes.for_header += usize::from(cell_kind < kind_below);
-            votes.for_data += usize::from(cell_kind == kind_below && cell_kind > ValueKind::Code);
-            votes.has_numeric_value |= cell_kind == ValueKind::Number;
-        }
-        votes
+            (HeaderPlace::Unknown, Some(index)) => (index, FirstRow::Header),
+            (HeaderPlace::Unknown, None) => find_header_by_values(&rows),
+        };
+        let titles = Vec::from_iter(rows.drain(..title_count));
+        let width = drop_empty_trailing_columns(&mut rows).ok_or_else(|| {
+            let line = titles.last().map_or(1, |title| title.line + 1);
+            Refusal::new(line, "the table is empty", "its first row should name the columns")
+        })?;
+        let line = rows[0].line;
+        let header_doubt = if first_row == FirstRow::Doubtful {
+            let remedy = format!("add --header {line} if it is the header, or else --header none");
+            Some(Refusal::new(line, "this row could be the header or data", remedy))
+        } else if header_place == HeaderPlace::Unknown && named.is_some() {
+            find_data_above(&titles, &rows[0])
+        } else {
+            None
+        };
+        let header = (first_row != FirstRow::Data).then(|| rows.remove(0));
+        let has_used_name = header.as_ref().is_some_and(|row| count_names(row, used_names) > 0);
+        let separator_doubt = None;
+        Ok(Layout { separator, header, rows, width, header_doubt, separator_doubt, has_used_name })
     }
 
-    fn is_header(&self) -> bool {
-        self.for_header > 0 && !self.has_numeric_value
+    fn ragged_row(&self) -> Option<&Record> {
+        self.rows.iter().find(|row| row.cells.len() != self.width)
+    }
+
+    /// Returns how well the layout fits: whether it has a used name, has columns, and has rows of
+    /// equal width. Ragged columns rank above a single unnamed column, so that they are refused.
+    fn rank(&self) -> (bool, bool, bool) {
+        let is_rectangular = self.ragged_row().is_none();
+        (self.has_used_name, self.width > 1 || self.has_used_name && is_rectangular, is_rectangular)
     }
 }
 
-/// Returns the index of the first row with a name that the command uses, if only titles precede it.
+/// Returns the index of the first row with the most used names. A row with a single cell comes
+/// last, because it may be a title.
 fn find_named_header(rows: &[Record], used_names: &[&str]) -> Option<usize> {
-    let mut first_rows = rows.iter().take(TITLES_MAX);
-    let index = first_rows.position(|row| has_any_name(row, used_names))?;
-    let is_title =
-        |row: &Record| row.is_comment() || row.filled_count() < rows[index].filled_count();
-    rows[..index].iter().all(is_title).then_some(index)
+    let counts = rows.iter().take(TITLES_MAX).map(|row| count_names(row, used_names));
+    let named = counts.enumerate().filter(|(_, count)| *count > 0);
+    let best =
+        named.min_by_key(|(index, count)| Reverse((*count, rows[*index].filled_count() > 1)));
+    best.map(|(index, _)| index)
 }
 
-fn has_any_name(row: &Record, used_names: &[&str]) -> bool {
+fn count_names(row: &Record, used_names: &[&str]) -> usize {
     // A small number such as `{2}` is always a position. A number beyond the row's width, such as
     // `{2020}`, can only be a name.
     let is_position =
-        |name: &str| name.parse::<i64>().is_ok_and(|position| position <= row.fields.len() as i64);
-    let names = used_names.iter().filter(|name| !name.trim().is_empty() && !is_position(name));
-    let names: Vec<String> = names.map(|name| name.trim().to_lowercase()).collect();
-    (row.fields.iter()).any(|field| names.contains(&field.text.to_lowercase()))
+        |name: &str| name.parse::<i64>().is_ok_and(|position| position <= row.cells.len() as i64);
+    let names = used_names.iter().map(|name| name.trim().to_lowercase());
+    let cells = Vec::from_iter(row.cells.iter().map(|cell| cell.to_lowercase()));
+    names.filter(|name| !name.is_empty() && !is_position(name) && cells.contains(name)).count()
 }
 
-/// Counts the title rows at the top of the table.
-///
-/// Comments and sparse (at least half empty) rows are titles if a clear header follows them.
-/// Otherwise a row is a title only if it is a comment and its width differs from the last row's.
-fn count_titles(rows: &[Record]) -> usize {
-    let width = rows.last().map_or(0, |row| row.fields.len());
-    let is_title_comment = |row: &&Record| row.is_comment() && row.fields.len() != width;
-    let comment_count = rows.iter().take_while(is_title_comment).count();
-    let is_sparse = |row: &&Record| {
-        row.is_comment() || row.filled_count() <= width / 2 && !row.text(0).is_empty()
-    };
+/// Finds a row above the header that is as full as the header, unless an empty row sets it apart.
+fn find_data_above(titles: &[Record], header: &Record) -> Option<Refusal> {
+    let is_full = |row: &&Record| !row.is_comment() && row.filled_count() >= header.filled_count();
+    let row = titles.iter().find(is_full)?;
+    let line = header.line;
+    (titles.last()?.line + 1 == line).then(|| {
+        let cause = format!("this row is above the header on line {line}, but could be data");
+        Refusal::new(row.line, cause, format!("move it, or add --header {line} to skip it"))
+    })
+}
+
+/// Returns the number of title rows, and what the next row is. Rows that are at least half empty are
+/// titles if a clear header follows them.
+fn find_header_by_values(rows: &[Record]) -> (usize, FirstRow) {
+    let width = rows.last().map_or(0, |row| row.cells.len());
+    let is_sparse = |row: &&Record| row.is_comment() || row.filled_count() <= width / 2;
     let sparse_count = rows.iter().take(TITLES_MAX).take_while(is_sparse).count();
-    match rows[sparse_count..].split_first() {
-        Some((header, below)) if HeaderVotes::count(header, below).is_header() => sparse_count,
-        Some(_) | None => comment_count,
+    if sparse_count > 0 && classify_first_row(&rows[sparse_count..]) == FirstRow::Header {
+        return (sparse_count, FirstRow::Header);
     }
+    let comment_count = count_comments(rows);
+    (comment_count, classify_first_row(&rows[comment_count..]))
+}
+
+/// Counts the comments at the top of the table. A row of the table's width is not a comment.
+fn count_comments(rows: &[Record]) -> usize {
+    let width = rows.last().map_or(0, |row| row.cells.len());
+    rows.iter().take_while(|row| row.is_comment() && row.cells.len() != width).count()
 }
 
 /// Removes trailing columns that are entirely empty. Returns the resulting width of the first row.
 fn drop_empty_trailing_columns(rows: &mut [Record]) -> Option<usize> {
-    let first_width = rows.first()?.fields.len();
-    let used_width = |row: &Record| {
-        let last = (row.fields.iter()).rposition(|field| field.is_quoted || !field.text.is_empty());
-        last.map_or(0, |index| index + 1)
-    };
-    let width = rows.iter().map(used_width).max()?;
+    let first_width = rows.first()?.cells.len();
+    let last_filled = |row: &Record| row.cells.iter().rposition(|cell| !cell.is_empty());
+    let width = rows.iter().filter_map(last_filled).max()? + 1;
     if width < first_width {
-        rows.iter_mut().for_each(|row| row.fields.truncate(width));
+        rows.iter_mut().for_each(|row| row.cells.truncate(width));
     }
     Some(width.min(first_width))
 }
 
-/// Strips a leading `sep=;` line or the fences of a code block. Returns the remaining text, and the
-/// separator from the `sep=` line.
-fn strip_sep_line_or_fences(text: &str) -> (String, Option<Separator>) {
-    let (first, rest) = text.split_at(text.find(['\n', '\r']).unwrap_or(text.len()));
-    let mark = first.trim_matches([' ', '"']).to_ascii_lowercase();
-    let declared = mark.strip_prefix("sep=").map(|separator| Vec::from_iter(separator.chars()));
-    match declared.as_deref() {
-        Some([separator]) => (rest.to_owned(), Some(Separator::of(*separator))),
-        _ if first.starts_with("```") => {
-            let inside = rest.trim_end().strip_suffix("```");
-            (inside.unwrap_or(rest).to_owned(), None)
-        }
-        _ => (text.to_owned(), None),
-    }
-}
-
 /// Maximum number of rows searched for a header.
 const TITLES_MAX: usize = 100;
-const TITLE_CHARS_MAX: usize = 40;

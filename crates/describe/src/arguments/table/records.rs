@@ -1,178 +1,112 @@
-//! Splits the text of a table into records and fields.
-//!
-//! The `csv` crate is not used because it does not report which fields were quoted, and accepts
-//! only single-byte separators.
+//! Splits the text of a table into records and cells, with the `csv` crate.
 
-use unicode_normalization::UnicodeNormalization;
+use regex_lite::{Captures, Regex};
 
+use super::Refusal;
 use crate::arguments::column_separator::ColumnSeparator;
 
 /// A row of a table.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct Record {
     /// The line on which the record begins, counted from 1.
     pub line: u64,
-    pub fields: Vec<Field>,
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct Field {
-    /// The text between the quotes, or the trimmed text of an unquoted field.
-    pub text: String,
-    pub is_quoted: bool,
-}
-
-/// The field separator of a table.
-#[derive(Clone, Debug)]
-pub(super) enum Separator {
-    Pattern(ColumnSeparator),
-    /// Any number of spaces and tabs. Leading and trailing blanks are ignored.
-    Blanks,
+    /// The text between the quotes of each cell, or its trimmed text if it has no quotes.
+    pub cells: Vec<String>,
 }
 
 impl Record {
-    /// Returns the text of a field, or an empty string if the record is too short.
-    pub(super) fn text(&self, index: usize) -> &str {
-        self.fields.get(index).map_or("", |field| &field.text)
+    /// Returns a cell, or an empty string if the record is too short.
+    pub(super) fn cell(&self, index: usize) -> &str {
+        self.cells.get(index).map_or("", String::as_str)
     }
 
-    /// Returns the number of non-empty fields.
     pub(super) fn filled_count(&self) -> usize {
-        self.fields.iter().filter(|field| !field.text.is_empty()).count()
+        self.cells.iter().filter(|cell| !cell.is_empty()).count()
     }
 
     pub(super) fn is_comment(&self) -> bool {
-        self.fields.first().is_some_and(|field| !field.is_quoted && field.text.starts_with('#'))
+        self.cell(0).starts_with('#')
     }
 }
 
-impl Separator {
-    pub(super) fn of(character: char) -> Separator {
-        Separator::Pattern(ColumnSeparator::literal(&character.to_string()))
-    }
-
-    /// Returns the separator as it is written for `--colsep`.
-    pub(super) fn text(&self) -> &str {
-        match self {
-            Separator::Pattern(separator) => separator.text(),
-            Separator::Blanks => " ",
+/// Returns the records, except empty rows, Markdown's fences and Excel's first line `sep=;`.
+pub(super) fn read_records(
+    text: &str,
+    separator: &ColumnSeparator,
+) -> Result<Vec<Record>, Refusal> {
+    let has_blank_before_quote = text
+        .match_indices(" \"")
+        .any(|(offset, _)| text[..offset].trim_end_matches(' ').ends_with(separator.text()));
+    let marked;
+    let (text, delimiter) = match separator.text().as_bytes() {
+        [byte] if *byte != b' ' && !has_blank_before_quote => (text, *byte),
+        _ => {
+            marked = mark_separators(text, separator);
+            (marked.as_str(), MARK as u8)
         }
-    }
-
-    /// Returns the start and the end of the first separator in a part of a line.
-    fn find(&self, line: &str) -> Option<(usize, usize)> {
-        match self {
-            Separator::Pattern(separator) => separator.find(line),
-            Separator::Blanks => {
-                let start = line.find(BLANKS)?;
-                let rest = line[start..].trim_start_matches(BLANKS);
-                (!rest.is_empty()).then_some((start, line.len() - rest.len()))
-            }
-        }
-    }
-}
-
-/// Returns the records that are not empty; `None` if a quote is never closed.
-pub(super) fn read_records(text: &str, separator: &Separator) -> Option<Vec<Record>> {
-    let mut reader = Reader { rest: text, line_bytes_left: 0, line: 1, separator };
+    };
+    let mut builder = csv::ReaderBuilder::new();
+    builder.delimiter(delimiter).has_headers(false).flexible(true);
     let mut records = Vec::new();
-    while !reader.rest.is_empty() {
-        let record = reader.read_record()?;
-        if (record.fields.iter()).any(|field| field.is_quoted || !field.text.is_empty()) {
+    let mut line = 1;
+    let mut previous_start = 0;
+    // Valid text in memory causes no error.
+    for fields in builder.from_reader(text.as_bytes()).records().flatten() {
+        // The reader's position is before the empty lines that it has skipped.
+        let offset = fields.position().map_or(0, |position| position.byte() as usize);
+        let source = text[offset..].trim_start_matches(['\r', '\n']);
+        let start = text.len() - source.len();
+        line += text[previous_start..start].replace("\r\n", "\n").matches(['\r', '\n']).count();
+        previous_start = start;
+        let cells = to_cells(&fields, source, separator.is_blanks()).ok_or_else(|| {
+            let cause = "a quote is never closed, or text follows the closing quote";
+            Refusal::new(line as u64, cause, "quote the whole value, and double the quotes in it")
+        })?;
+        let record = Record { line: line as u64, cells };
+        let is_sep_line = line == 1 && record.cell(0).starts_with("sep=") && fields.len() <= 2;
+        if record.filled_count() > 0 && !source.starts_with("```") && !is_sep_line {
             records.push(record);
         }
     }
-    Some(records)
+    Ok(records)
 }
 
-struct Reader<'a> {
-    rest: &'a str,
-    /// The number of bytes in `rest` before the next line break.
-    line_bytes_left: usize,
-    line: u64,
-    separator: &'a Separator,
+/// Trims the fields that have no quotes in `source`, the text from the start of their record.
+/// Returns `None` for misplaced quotes, which the `csv` crate would drop from the value.
+fn to_cells(
+    fields: &csv::StringRecord,
+    mut source: &str,
+    skips_empty: bool,
+) -> Option<Vec<String>> {
+    let mut cells = Vec::with_capacity(fields.len());
+    for field in fields {
+        let mut length = field.len();
+        if source.starts_with('"') {
+            let is_quoted =
+                |value: &&str| source[1..].starts_with(&(value.replace('"', "\"\"") + "\""));
+            cells.push([field, field.trim_end()].into_iter().find(is_quoted)?.to_owned());
+            length += field.matches('"').count() + 2;
+        } else if !(skips_empty && field.is_empty()) {
+            cells.push(field.trim_ascii().to_owned());
+        }
+        source = source.get(length + 1..).unwrap_or_default();
+    }
+    Some(cells)
 }
 
-impl<'a> Reader<'a> {
-    fn read_record(&mut self) -> Option<Record> {
-        if let Separator::Blanks = self.separator {
-            self.rest = self.rest.trim_start_matches(BLANKS);
-        }
-        self.find_line_end();
-        let line = self.line;
-        let mut fields = Vec::new();
-        loop {
-            let quoted = self.read_quoted()?;
-            let next = self.separator.find(&self.rest[..self.line_bytes_left]);
-            let (start, end) = next.unwrap_or((self.line_bytes_left, self.line_bytes_left));
-            let unquoted = &self.take(end)[..start];
-            // `nfc` normalises Unicode, so that an accented letter always has the same bytes.
-            let text = match &quoted {
-                None => unquoted.trim().nfc().collect(),
-                Some(quoted) if unquoted.trim().is_empty() => quoted.nfc().collect(),
-                // Text follows the closing quote, as in `"a" or "b"`, so keep the quotes in the
-                // value.
-                Some(quoted) => format!("\"{quoted}\"{}", unquoted.trim_end()).nfc().collect(),
-            };
-            let is_quoted = quoted.is_some();
-            fields.push(Field { text, is_quoted });
-            if next.is_none() {
-                break;
-            }
-        }
-        // Skip the line break: CRLF or a single character.
-        let after = self.rest.strip_prefix("\r\n");
-        self.rest = after.or(self.rest.get(1..)).unwrap_or_default();
-        self.line += 1;
-        Some(Record { line, fields })
-    }
-
-    /// Reads a quoted string at the start of the next field. Returns `Some(None)` if the field is
-    /// not quoted, and `None` if the quote is never closed.
-    fn read_quoted(&mut self) -> Option<Option<String>> {
-        let indent = self.rest.len() - self.rest.trim_start_matches(' ').len();
-        let after_quote = self.rest[indent..].strip_prefix('"');
-        // If the leading spaces contain a separator, the quote belongs to a later field.
-        let Some(mut unread) =
-            after_quote.filter(|_| self.separator.find(&self.rest[..indent]).is_none())
-        else {
-            return Some(None);
-        };
-        let mut text = String::new();
-        loop {
-            let (part, after) = unread.split_once('"')?;
-            text.push_str(part);
-            // A doubled quote is a literal quote. Any other quote ends the string.
-            unread = after.strip_prefix('"').unwrap_or(after);
-            if unread.len() == after.len() {
-                break;
-            }
-            text.push('"');
-        }
-        let length = self.rest.len() - unread.len();
-        if length <= self.line_bytes_left {
-            self.take(length);
-        } else {
-            // The quoted string spans several lines.
-            self.line += text.replace("\r\n", "\n").matches(LINE_BREAKS).count() as u64;
-            self.rest = unread;
-            self.find_line_end();
-        }
-        Some(Some(text))
-    }
-
-    /// Consumes and returns the next `bytes` bytes of the current line.
-    fn take(&mut self, bytes: usize) -> &'a str {
-        let taken;
-        (taken, self.rest) = self.rest.split_at(bytes);
-        self.line_bytes_left -= bytes;
-        taken
-    }
-
-    fn find_line_end(&mut self) {
-        self.line_bytes_left = self.rest.find(LINE_BREAKS).unwrap_or(self.rest.len());
-    }
+/// Replaces each separator outside quotes, and the spaces after it, with [`MARK`]. The `csv` crate
+/// needs a separator of one byte, and recognises a quote only directly after that byte.
+fn mark_separators(text: &str, separator: &ColumnSeparator) -> String {
+    let pattern = separator.to_pattern();
+    let cell_start = format!(r#"(?mR)(?:(?<separator>{pattern})|^) *(?<quoted>"(?:[^"]|"")*")?"#);
+    let replace = |found: &Captures<'_>| {
+        let [separator, quoted] =
+            ["separator", "quoted"].map(|name| found.name(name).map_or("", |part| part.as_str()));
+        if separator.is_empty() { quoted.to_owned() } else { format!("{MARK}{quoted}") }
+    };
+    let cell_start = Regex::new(&cell_start);
+    cell_start.map_or_else(|_| text.to_owned(), |start| start.replace_all(text, replace).into())
 }
 
-const BLANKS: [char; 2] = [' ', '\t'];
-const LINE_BREAKS: [char; 2] = ['\n', '\r'];
+/// ASCII's unit separator.
+const MARK: char = '\x1f';

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use clap::Args;
 use muster_deploy::replace_host::Deployment;
 use muster_deploy::replace_keys::{check_replaceable, set_aside};
+use muster_describe::arguments::decode_text;
 use muster_frontend::FileError;
 use muster_history::dirs;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -67,10 +68,11 @@ pub fn backup(args: &BackupArgs) -> Result<ExitCode, CommandError> {
 
 pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
     let dir = args.keys.dir()?;
-    let mut text = String::new();
-    let read = File::open(&args.file)
-        .and_then(|file| file.take(BACKUP_BYTES_MAX).read_to_string(&mut text));
-    read.map_err(|source| FileError::new(&args.file, source))?;
+    let mut bytes = Vec::new();
+    let text = File::open(&args.file)
+        .and_then(|file| file.take(BACKUP_BYTES_MAX).read_to_end(&mut bytes))
+        .and_then(|_| decode_text(&bytes))
+        .map_err(|source| FileError::new(&args.file, source))?;
     let summary = restore_backup(&text, &dir, || {
         check_replaceable(&dir, args.replace).and_then(|()| set_aside(&dir))
     })?;

@@ -159,12 +159,13 @@ fn exit_of(task: &DeliveredTask<'_>) -> (i32, i32) {
 fn normalize_encoding(path: &Path) -> io::Result<()> {
     let mut prefix = Vec::new();
     File::open(path)?.take(HEADER.len() as u64).read_to_end(&mut prefix)?;
-    if prefix.is_ascii() && !prefix.contains(&b'\r') {
+    if prefix == HEADER.as_bytes() {
         return Ok(());
     }
     let text = plain_text(&fs::read(path)?) + "\n";
     if !text.starts_with(HEADER) {
-        return Err(invalid_line_error(1));
+        // The log has no header, or `find_logged_outcomes` refuses it.
+        return Ok(());
     }
     let path = fs::canonicalize(path)?;
     let temporary = path.with_extension(format!("{}.new", std::process::id()));

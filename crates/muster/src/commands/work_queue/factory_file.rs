@@ -1,9 +1,8 @@
 //! Reads the configuration file of `work_queue_factory`, which is JX: JSON with expressions.
 
-use std::fs;
 use std::path::Path;
 
-use muster_describe::arguments::plain_text;
+use muster_describe::arguments::{decode_text, read_text};
 use muster_workflow::makeflow::jx::{self, Decimals, External, Variables};
 use serde_json::Value;
 
@@ -15,8 +14,8 @@ pub(super) fn apply_file(
     path: &Path,
     contents: &[u8],
 ) -> Result<WorkQueueFactoryArgs, String> {
-    let config =
-        jx::evaluate(&plain_text(contents), &Variables::new(), &LocalFiles, Decimals::default());
+    let text = decode_text(contents).map_err(|error| format!("{}: {error}", path.display()))?;
+    let config = jx::evaluate(&text, &Variables::new(), &LocalFiles, Decimals::default());
     let config =
         config.map_err(|error| format!("{} is not valid JSON or JX: {error}", path.display()))?;
     let fields = config
@@ -72,7 +71,7 @@ struct LocalFiles;
 
 impl External for LocalFiles {
     fn read(&self, file: &str) -> Result<String, String> {
-        fs::read_to_string(file).map_err(|error| error.to_string())
+        read_text(file).map_err(|error| error.to_string())
     }
 
     fn list(&self, _directory: &str) -> Result<Vec<String>, String> {

@@ -182,7 +182,7 @@ JobID|JobName|User|Submit|Start|Elapsed|AllocCPUS|ReqMem|Timelimit|AllocTRES|Sta
         "4 wrap 1 3072: 86460+0 by second",
     ];
     assert_eq!(describe_jobs(text), expected);
-    assert_eq!(describe_jobs(&format!("\u{feff}{}", text.replace('\n', "|\r\n"))), expected);
+    assert_eq!(describe_jobs(&text.replace('\n', "|\r\n")), expected);
     let description = read("t", text, &default_kind()).unwrap().description;
     assert!(description[0].contains("AllocCPUS (cores)"), "{description:?}");
     assert_eq!(description[1..3], ["t: columns ignored: MaxRSS", "t: job steps skipped: 2"]);

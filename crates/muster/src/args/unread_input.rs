@@ -1,0 +1,68 @@
+//! Refuses data that is piped to `muster run` or `muster submit` and that no task would read.
+//!
+//! A command also inherits the pipe of an enclosing script, `while read` loop or CI job. That pipe is
+//! not meant for Muster, so it is left alone. The processes above this one tell the two cases apart.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use muster_describe::arguments::InvalidArguments;
+use muster_describe::ensemble::EnsembleError;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::FileType;
+
+/// Checks standard input, after any arguments have been read from it.
+///
+/// # Errors
+/// Fails if it is a pipe with data that only this command could read.
+pub fn refuse_unread_input() -> Result<(), EnsembleError> {
+    let stdin = io::stdin();
+    let kind = rustix::fs::fstat(&stdin).map(|stat| FileType::from_raw_mode(stat.st_mode));
+    let (Ok(FileType::Fifo), Ok(pipe)) = (kind, fs::read_link("/proc/self/fd/0")) else {
+        return Ok(());
+    };
+    let mut ancestor = format!("/proc/{}", std::os::unix::process::parent_id());
+    while fs::read_link(format!("{ancestor}/fd/0")).is_ok_and(|input| input == pipe) {
+        if may_read_input(&ancestor) {
+            return Ok(());
+        }
+        ancestor = format!("/proc/{}", field_of(&format!("{ancestor}/status"), "PPid:"));
+    }
+    if is_shell_pipeline(&ancestor, &pipe) {
+        // An error only ends the wait early.
+        let _ = poll(&mut [PollFd::new(&stdin, PollFlags::IN)], Some(&WRITER_WAIT));
+    }
+    if rustix::io::ioctl_fionread(&stdin).is_ok_and(|bytes| bytes > 0) {
+        return Err(InvalidArguments::UnusedInput.into());
+    }
+    Ok(())
+}
+
+/// Returns whether a process that shares the pipe may read it itself. A wrapper such as `timeout`
+/// does not, and neither does a subshell that has read nothing so far, such as a shell function.
+fn may_read_input(process: &str) -> bool {
+    let [own, other] =
+        ["/proc/self", process].map(|path| fs::read(format!("{path}/cmdline")).unwrap_or_default());
+    let own_arguments = own.splitn(2, |byte| *byte == 0).nth(1).unwrap_or(&own);
+    // The counters of the process, unlike those of its thread, include its finished children.
+    let thread = process.replace("/proc", "task");
+    !other.ends_with(own_arguments) && field_of(&format!("{process}/{thread}/io"), "rchar:") != "0"
+}
+
+/// Returns whether the process that set up the pipe has left its writing end to another program. A
+/// CI runner or sshd keeps that end, and usually never writes.
+fn is_shell_pipeline(creator: &str, pipe: &Path) -> bool {
+    fs::read_dir(format!("{creator}/fd")).is_ok_and(|descriptors| {
+        descriptors.flatten().all(|entry| fs::read_link(entry.path()).ok().as_deref() != Some(pipe))
+    })
+}
+
+/// Returns the value after `label` in a file of `/proc`, or an empty string.
+fn field_of(file: &str, label: &str) -> String {
+    let text = fs::read_to_string(file).unwrap_or_default();
+    text.lines().find_map(|line| line.strip_prefix(label)).unwrap_or_default().trim().to_owned()
+}
+
+/// How long the first program of a pipeline may take to write its first byte.
+const WRITER_WAIT: Timespec = Timespec { tv_sec: 5, tv_nsec: 0 };
