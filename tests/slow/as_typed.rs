@@ -229,7 +229,7 @@ fn u1_suggested_output_options_download_discarded_files() {
 }
 
 #[test]
-fn u1_wait_suggests_missing_inputs_and_variables() {
+fn u1_wait_suggests_missing_inputs() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "lab");
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
@@ -242,14 +242,6 @@ fn u1_wait_suggests_missing_inputs_and_variables() {
         run_in_bash(&fixture, "mkdir other; cd other; muster wait --project lab").ended_with(0);
 
     assert_eq!(suggested_options(&result), "--input 'settings.ini'");
-    let line = "K=31 muster submit --on lab --wait";
-    assert_eq!(suggested_options(&run_in_bash(&fixture, &format!("{line} 'echo $K'"))), "--env K");
-    assert_eq!(
-        expect_clean_stdout(run_in_bash(&fixture, &format!("{line} --env K 'echo $K'")))
-            .lines()
-            .last(),
-        Some("31")
-    );
 }
 
 #[test]

@@ -47,7 +47,7 @@ muster_inherited=$(echo; command -p env; echo .)
 if [ "${{1-}}" = --login ]; then
 {}else
 {plain_sh_code}fi
-{PROLOG_VARIABLES}={}$(command -p env | while IFS= read -r muster_line; do
+{PROLOG_VARIABLES}="${{{PROLOG_VARIABLES}-}} "{}$(command -p env | while IFS= read -r muster_line; do
   case $muster_inherited in (*"
 $muster_line
 "*) ;; (*) printf ' %s' "${{muster_line%%=*}}" ;; esac

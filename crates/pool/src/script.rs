@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use muster_proto::task::variables::PROLOG_VARIABLES;
 use muster_proto::text::shell::quote;
 
 use crate::prolog::{login_lines, prolog_lines};
@@ -44,7 +45,11 @@ pub fn job_script(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
         quote(&format!("{}/script", files.directory))
     };
     let mut script = "#!/bin/sh\n".to_owned() + &definition.system.script_start(definition, files);
-    if definition.system.exported_names(definition).is_some() {
+    if let Some(names) = definition.system.exported_names(definition) {
+        if !names.is_empty() {
+            // The variables that the pool's options set override a submitter's, as a prolog's do.
+            script += &format!("export {PROLOG_VARIABLES}={}\n", quote(&names.join(" ")));
+        }
         // Load the environment file if it is readable; an HTCondor job's host may lack it. Skip
         // this if the argument is `--login`, which means that the script has already loaded the
         // file and then re-executed itself in a login shell.
