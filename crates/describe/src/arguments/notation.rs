@@ -26,8 +26,9 @@ pub fn check_notation(
 ) -> Result<(), InvalidArguments> {
     let user_words = command.words.iter().filter(|_| !command.appends_arguments);
     let mut texts = user_words.map(|word| &word.text).chain(options);
+    let uses_names = texts.clone().any(|text| text.has_name);
     let uses_arguments = texts.any(|text| text.used_positions().next().is_some());
-    let checker = NotationChecker { sources, uses_arguments, is_set };
+    let checker = NotationChecker { sources, uses_arguments, uses_names, is_set };
     for word in &command.words {
         checker.check_braces(&word.text, &split_into_words(word))?;
         checker.check_several_values(word)?;
@@ -39,6 +40,7 @@ struct NotationChecker<'a> {
     sources: &'a ArgumentSources,
     /// Whether any placeholder stands for an argument.
     uses_arguments: bool,
+    uses_names: bool,
     is_set: &'a dyn Fn(&str) -> bool,
 }
 
@@ -70,9 +72,9 @@ impl NotationChecker<'_> {
             Doubt::NeedsPlus => (is_a_word(braces) || is_file_suffix(braces))
                 .then_some(InvalidArguments::NeedsPlus(written)),
             Doubt::Name(name) => self.judge_name(braces, name, words),
-            // Where columns have names, `[0-9]{2}` is not meant as a position.
+            // Beside the names of columns, `[0-9]{2}` is not meant as a position.
             Doubt::Repetition => {
-                (!self.sources.has_table()).then_some(InvalidArguments::Repetition(content))
+                (!self.uses_names).then_some(InvalidArguments::Repetition(content))
             }
             Doubt::Variable => {
                 let assignment = format!("{content}=");

@@ -12,6 +12,8 @@ pub struct PlaceholderText {
     pub(super) pieces: Vec<Piece>,
     /// The braces that look like placeholders but are kept as text, each with the reason for doubt.
     doubts: Vec<(String, Doubt)>,
+    /// Whether a placeholder refers to a column by its name.
+    pub(super) has_name: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -51,6 +53,7 @@ impl PlaceholderText {
     pub fn new(text: &str, sources: &ArgumentSources) -> PlaceholderText {
         let mut pieces = Vec::new();
         let mut doubts = Vec::new();
+        let mut has_name = false;
         let mut literal = String::new();
         let mut rest = text;
         while let Some(open) = rest.find('{').filter(|_| !sources.is_empty()) {
@@ -64,6 +67,7 @@ impl PlaceholderText {
                         pieces.push(Piece::Text(std::mem::take(&mut literal)));
                     }
                     pieces.push(Piece::Placeholder(placeholder));
+                    has_name |= braces_text[1..].starts_with(char::is_alphabetic);
                 }
                 Braces::Doubtful(doubt) => {
                     doubts.push((braces_text.to_owned(), doubt));
@@ -76,7 +80,7 @@ impl PlaceholderText {
         if !literal.is_empty() {
             pieces.push(Piece::Text(literal));
         }
-        PlaceholderText { pieces, doubts }
+        PlaceholderText { pieces, doubts, has_name }
     }
 
     /// Returns whether the text depends on the row.

@@ -133,10 +133,13 @@ pub fn read_measurements(file: &str, text: &str) -> Result<String, InvalidArgume
         line,
         what: cause,
     };
-    let lines = text.split_inclusive('\n');
-    let text = String::from_iter(lines.map(|line| if line.starts_with('#') { "\n" } else { line }));
+    let is_line_end = |character| matches!(character, '\n' | '\r');
+    let text = String::from_iter(text.split_inclusive(is_line_end).map(|line| {
+        if line.starts_with('#') { line.trim_start_matches(|c| !is_line_end(c)) } else { line }
+    }));
     // As if a command used the second column, so that blanks separate columns too.
     let mut layout = Layout::find(&text, &TableOptions::default(), &["2"]).map_err(to_error)?;
+    layout.rows.retain(|row| layout.header.as_ref().is_none_or(|header| header.cells != row.cells));
     if cells::has_decimal_commas(&layout).map_err(to_error)? {
         cells::convert_decimal_commas(&mut layout);
     }

@@ -78,10 +78,11 @@ pub(super) fn classify_first_row(rows: &[Record]) -> FirstRow {
         kind(column) < kind_below && (kind_below == ValueKind::Number || first.cells.len() > 1)
     };
     if columns().any(|column| is_name(column) && is_above_values(column)) {
-        // The index column of an exported data frame has no name.
-        let is_index = |column| column == 0 && first.cell(0).is_empty();
+        // An empty column needs no name, and the index column of an exported data frame has none.
+        let is_empty = |column| rows.iter().all(|row| row.cell(column).is_empty());
+        let is_unnamed = |column| column == 0 && first.cell(0).is_empty() || is_empty(column);
         let is_clear =
-            columns().all(|column| is_index(column) || is_name(column) && !is_like_next(column));
+            columns().all(|column| is_unnamed(column) || is_name(column) && !is_like_next(column));
         return if is_clear { FirstRow::Header } else { FirstRow::Doubtful };
     }
     // Rising numbers after a label may be names, as in `country,2019,2020`.
@@ -212,9 +213,22 @@ fn has_totals(row: &Record, above: &[Record]) -> bool {
                 && has_sum())
 }
 
-/// Finds the first value of a column that a program would read differently than a person does.
+/// Finds the first value of a column that a program would read differently than a person does, or a
+/// second column with the same name.
 pub(super) fn find_misleading(layout: &Layout, column: usize) -> Option<Refusal> {
     const KEEP: &str = "add --verbatim to pass it unchanged";
+    if let Some(header) = &layout.header
+        && let name = header.cell(column)
+        && !name.is_empty()
+        && header.cells.iter().filter(|other| *other == name).count() > 1
+    {
+        let cause = format!("two columns are called {name:?}");
+        return Some(Refusal::new(
+            header.line,
+            cause,
+            "rename one, or add --verbatim to use the first",
+        ));
+    }
     let values = || layout.rows.iter().map(|row| (row.line, row.cell(column)));
     // In a column with a list such as `1,2,3`, the value `1,2` is a list too.
     let has_list = values().any(|(_, text)| {

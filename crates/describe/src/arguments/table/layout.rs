@@ -55,7 +55,8 @@ impl Layout {
         let mut rival = candidates.find(|layout| {
             layout.width > 1 && Some(layout.rank()) == best.as_ref().map(Layout::rank)
         });
-        if best.as_ref().is_none_or(|best| best.rank() < (false, true, true)) {
+        if best.as_ref().is_none_or(|best| best.rank() < (false, true, true)) && text.contains(' ')
+        {
             let blanks = read(ColumnSeparator::literal(" ")).ok();
             let is_beyond_first = |name: &&str| name.parse::<i32>().is_ok_and(|index| index != 1);
             match blanks.filter(|blanks| blanks.rank() >= (false, true, true)) {

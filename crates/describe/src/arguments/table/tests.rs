@@ -101,6 +101,7 @@ fn each_refusal_names_the_option_that_settles_it() {
         ("a,b\nm/s,K\n1,1\n", "a", "units", "--verbatim", "m/s K|1 1"),
         ("a,b\nx,1\na,b\n", "a", "repeats the header", "--verbatim", "x 1|a b"),
         ("a,b,c\nx,y,z\n[More],,\n", "a", "section", "--verbatim", "x y z|[More]  "),
+        ("a,a\nx,y\n", "a", "two columns", "--verbatim", "x y"),
         ("id n\nx 1\n", "1", "separator", "--colsep ' '", "x 1"),
         ("x\t1,2\ny\t3,4\n", "1", "separator", r"--colsep '\t'", "x 1,2|y 3,4"),
     ] {
