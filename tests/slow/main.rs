@@ -28,6 +28,7 @@ mod fencing;
 mod files;
 mod incremental;
 mod later_commands;
+mod like_bash;
 mod like_parallel;
 /// The linearizability checker of the simulator.
 #[path = "../../crates/sim/src/catalog/linear.rs"]

@@ -223,7 +223,7 @@ int muster_task_add_word(muster_task *task, const char *word);
  *   lists         feature  resource  prefer  exclude  exclude-input  env  after  after-end  after-failure  input-from
  *   values        software  output-dir  cores  memory  disk  gpus  allocation  time-limit  grace  jobs  delay  keep-failed
  *                 priority  retries  category  fast-abort  speculate  algorithm  checkpoint-every  key  shell  nodes
- *   switches      allow-unchanged  in-place  env-all  speculate  side-effects
+ *   switches      allow-unchanged  in-place  sandbox  env-all  speculate  side-effects
  *
  * Placeholders are not expanded. Refer to other tasks by the numbers that `muster_submit`
  * returned, for example "3", "1-10,12" or "3:result.dat". Submit a task with `input-from` before

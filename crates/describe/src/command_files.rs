@@ -1,9 +1,7 @@
 //! Finds the local files that a command mentions, so that they can be uploaded to its sandbox.
 //!
 //! A file name can be a whole argument, the text after an `=`, an item of a comma-separated list,
-//! or a glob in a script. The CLI and Python's `map` share these rules. This module warns about
-//! files that are mentioned but not uploaded. Files that turn out to be missing when tasks run are
-//! reported by `receive::notes`.
+//! or a glob in a script. Commands, maps and libraries share these rules.
 //!
 //! A file from another directory is renamed in the sandbox: `../data/a.bam` becomes `a.bam`. Many
 //! functions therefore take both forms, `original` as typed and `word` as the task sees it.
@@ -14,19 +12,21 @@ mod local_entries;
 mod missing_names;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 
+use muster_history::paths::local_path;
 use muster_history::sent_files::SentFiles;
 use muster_proto::RelPath;
+use muster_store::glob::ExcludedPaths;
 
 use crate::arguments::{CommandPattern, CommandWord, Row};
+use crate::ensemble::EnsembleError;
 use crate::input_pattern::is_input_pattern;
 use crate::sandbox_name::{outside_relative_name, sandbox_name_of};
-use crate::syntax::{Syntax, printable};
 
 pub use declared_outputs::DeclaredOutputs;
 pub use listings::Listings;
+pub(crate) use local_entries::DirectorySize;
 pub use local_entries::{LocalEntries, LocalEntry};
 
 /// A file or directory to upload.
@@ -51,9 +51,12 @@ pub struct Declarations<'a> {
 pub struct CommandFiles {
     entries: LocalEntries,
     listings: Listings,
-    syntax: Syntax,
+    excluded: ExcludedPaths,
+    /// Whether a bare `*` names all entries. If not, it matches only what the task gets anyway.
+    pub(crate) expands_bare_star: bool,
     warnings: Mutex<Warnings>,
-    has_checked_runtime_names: AtomicBool,
+    /// The first named directory or pattern that is too large to upload.
+    too_large: OnceLock<String>,
 }
 
 #[derive(Debug, Default)]
@@ -63,16 +66,25 @@ struct Warnings {
 }
 
 impl CommandFiles {
-    /// Creates a finder. `entries` decides which paths are uploaded. `syntax` decides whether
-    /// warnings suggest command-line options or library arguments.
-    pub fn new(entries: LocalEntries, syntax: Syntax) -> CommandFiles {
+    /// Creates a finder. `entries` decides which paths are uploaded. A directory that is too large
+    /// is no error if it is `excluded`.
+    pub fn new(entries: LocalEntries, excluded: ExcludedPaths) -> CommandFiles {
         CommandFiles {
             entries,
             listings: Listings::below("."),
-            syntax,
+            excluded,
+            expands_bare_star: false,
             warnings: Mutex::default(),
-            has_checked_runtime_names: AtomicBool::new(false),
+            too_large: OnceLock::new(),
         }
+    }
+
+    /// Checks that every file that has been searched for so far can be uploaded.
+    ///
+    /// # Errors
+    /// Fails if the command names a directory or pattern that is too large.
+    pub fn check_sizes(&self) -> Result<(), EnsembleError> {
+        self.too_large.get().map_or(Ok(()), |path| Err(EnsembleError::TooLarge(path.clone())))
     }
 
     /// Returns the filter that decides which paths are uploaded.
@@ -88,21 +100,12 @@ impl CommandFiles {
     ) -> Vec<NamedFile> {
         let words = command.shared_words();
         let mut search = self.search(declarations);
-        // A bare `*` or `.` gets a warning instead of uploading the whole current directory. Omit
-        // the warning if the command uses `cd`, because it may then mean another directory.
-        let changes_directory = words.iter().any(|word| word.text == "cd");
+        // After `cd`, a bare `*` may mean another directory.
+        let expands_star = self.expands_bare_star && words.iter().all(|word| word.text != "cd");
         for word in words.iter().filter(|_| self.entries.uploads_files()) {
-            if !word.pattern.as_deref().is_some_and(is_bare_star) {
+            if expands_star || !word.pattern.as_deref().is_some_and(is_bare_star) {
                 search.add_word(word, word);
-            } else if !changes_directory {
-                search.warn_of_all_files("* matches");
             }
-        }
-        if self.entries.uploads_files()
-            && !changes_directory
-            && scans_current_directory(command, &words)
-        {
-            search.warn_of_all_files(". has");
         }
         search.found
     }
@@ -123,33 +126,13 @@ impl CommandFiles {
         }
         let mut search = self.search(declarations);
         let is_large = |argument: &&String| self.entries.find(argument) == LocalEntry::Large;
-        row.values
-            .iter()
-            .filter(is_large)
-            .for_each(|directory| search.warn_of_large_directory(directory));
-        if row != sandbox_row && command.loses_directory(row, sandbox_row) {
-            self.warn(format!(
-                "a file from another directory is placed at the top of the sandbox, so {{//}} and \
-                 dirname do not give its directory: use {{= s:/[^/]*$:: =}} or add {}",
-                self.syntax.in_place()
-            ));
-        }
+        row.values.iter().filter(is_large).for_each(|directory| search.add_too_large(directory));
         let words = command.row_words(sandbox_row);
-        if command.has_no_script() {
-            let words = words.iter().filter(|word| !sandbox_row.values.contains(&word.text));
-            words.for_each(|word| search.warn_of_unexpanded_glob(&word.text));
-        }
         let original_words = (row != sandbox_row).then(|| command.row_words(row));
         // The original words can be paired with the sandbox words only if their counts match.
         let original_words = original_words.filter(|originals| originals.len() == words.len());
         for (original, word) in original_words.as_ref().unwrap_or(&words).iter().zip(&words) {
             search.add_word_of_row(original, word, sandbox_row);
-        }
-        // Warn about file names that are known only at run time, such as `$dir/a.fq`. Check only
-        // the first task, because each check may scan the files of all tasks.
-        if !self.has_checked_runtime_names.swap(true, Ordering::Relaxed) {
-            let patterns = command.unknown_patterns(row);
-            patterns.iter().for_each(|pattern| search.warn_of_runtime_name(pattern, row));
         }
         search.found
     }
@@ -239,7 +222,7 @@ impl Search<'_, '_> {
         let path = if is_next_to_argument { original } else { word };
         match self.finder.entries.find(path) {
             LocalEntry::Uploaded => self.push(path, word),
-            LocalEntry::Large => self.warn_of_large_directory(path),
+            LocalEntry::Large => self.add_too_large(path),
             LocalEntry::None => {}
         }
     }
@@ -256,19 +239,15 @@ impl Search<'_, '_> {
             |path: &str| format!("{base}{}", path.strip_prefix(&original_base).unwrap_or(path));
         let mut paths = self.finder.listings.matches(original);
         paths.retain(|path| !(self.declarations.outputs)().is_result_of(pattern, &name_of(path)));
-        if local_entries::is_within_limit(&paths) {
+        if local_entries::is_within_limit(paths.iter().map(|path| local_path(path))) {
             for path in paths.iter().filter(|path| self.finder.entries.contains(path)) {
                 self.push(path, &name_of(path));
             }
-        } else if self.has_undeclared_path(&paths) {
-            let limit = local_entries::describe_limit();
-            let syntax = self.finder.syntax;
-            self.finder.warn(format!(
-                "the files that {} matches are {limit}, so they are not sent: add {} or {}",
-                printable(original),
-                syntax.input(original),
-                syntax.in_place()
-            ));
+        } else {
+            let inputs = (self.declarations.inputs)();
+            if !paths.iter().all(|path| inputs.covers(path) || self.finder.excluded.covers(path)) {
+                self.finder.too_large.get_or_init(|| original.to_owned());
+            }
         }
     }
 
@@ -278,80 +257,16 @@ impl Search<'_, '_> {
         self.found.extend(name.map(|name| NamedFile { path, name }));
     }
 
-    fn warn_of_large_directory(&self, path: &str) {
-        let syntax = self.finder.syntax;
-        if !(self.declarations.inputs)().overlaps(path)
-            && !(self.declarations.outputs)().has_name(path)
-        {
-            self.finder.warn(format!(
-                "{} has {}, so it is not uploaded automatically: add {} or {}",
-                printable(path),
-                local_entries::describe_limit(),
-                syntax.input(path),
-                syntax.in_place()
-            ));
+    /// Notes a named directory that is too large, unless an option says what to do with it. A task
+    /// opens an absolute path on its worker.
+    fn add_too_large(&self, path: &str) {
+        let is_settled = path.starts_with('/')
+            || self.finder.excluded.covers(path)
+            || (self.declarations.inputs)().overlaps(path)
+            || (self.declarations.outputs)().has_name(path);
+        if !is_settled {
+            self.finder.too_large.get_or_init(|| path.to_owned());
         }
-    }
-
-    /// Warns if a name that is computed at run time, approximated by `pattern`, matches files that
-    /// are not uploaded.
-    fn warn_of_runtime_name(&self, pattern: &str, row: &Row) {
-        let mut paths = self.finder.listings.matches(pattern);
-        let inputs = (self.declarations.inputs)();
-        if pattern.starts_with('/') || paths.iter().any(|path| inputs.covers(path)) {
-            return;
-        }
-        let found = self.found.iter().map(|file| &file.path);
-        let uploads: SentFiles = found.chain(&row.values).collect();
-        paths.retain(|path| !uploads.covers(path) && !(self.declarations.outputs)().covers(path));
-        if let Some(path) = paths.first() {
-            let syntax = self.finder.syntax;
-            self.finder.warn(format!(
-                "the command computes a name like {}, and such files are not sent: add {} or {}",
-                printable(path),
-                syntax.input(pattern),
-                syntax.in_place()
-            ));
-        }
-    }
-
-    /// Warns about a glob that matches local files but is not expanded, because the command runs
-    /// without a shell. GNU parallel would expand it.
-    fn warn_of_unexpanded_glob(&self, word: &str) {
-        // In `a.*` and `[0-9]*`, the star belongs to a regular expression.
-        let is_wildcard = word.contains('*') && !word.contains(".*") && !word.contains("]*");
-        if !is_wildcard || word.starts_with('/') || self.finder.entries.contains(word) {
-            return;
-        }
-        let mut paths = self.finder.listings.matches(word);
-        paths.retain(|path| !(self.declarations.outputs)().covers(path));
-        if self.has_undeclared_path(&paths) {
-            self.finder.warn(
-                "no shell expands the * unless the command is one quoted string, and the files that it \
-                 matches are not sent: quote the whole command as one argument, or send them as inputs"
-                    .to_owned(),
-            );
-        }
-    }
-
-    /// Warns that `*` or `.` covers only the uploaded files. `subject` is the start of the message,
-    /// such as "* matches".
-    fn warn_of_all_files(&self, subject: &str) {
-        let mut paths = self.finder.listings.matches("*");
-        paths.retain(|path| !(self.declarations.outputs)().has_name(path));
-        let syntax = self.finder.syntax;
-        if self.has_undeclared_path(&paths) {
-            self.finder.warn(format!(
-                "{subject} only the files that are sent, not all of this directory: add {} or {}",
-                syntax.input("*"),
-                syntax.in_place()
-            ));
-        }
-    }
-
-    fn has_undeclared_path(&self, paths: &[String]) -> bool {
-        let inputs = (self.declarations.inputs)();
-        !paths.iter().all(|path| inputs.covers(path))
     }
 }
 
@@ -364,25 +279,6 @@ pub(crate) fn parts_of(word: &str) -> impl Iterator<Item = &str> {
     // Commas in a script or a sentence do not make a list.
     let is_list = last.contains(',') && !last.contains(", ") && !last.contains('\n');
     values.chain(last.split(',').filter(move |_| is_list))
-}
-
-/// Returns whether the command passes `.` to a program that scans directories, such as `find`.
-fn scans_current_directory(command: &CommandPattern, words: &[CommandWord]) -> bool {
-    let first = command.first_word();
-    let texts = words.iter().map(|word| word.text.as_str());
-    let texts = Vec::from_iter([first.as_str()].into_iter().chain(texts));
-    (0..texts.len()).any(|index| {
-        // Treat the next four words as this program's arguments.
-        let mut arguments = texts[index + 1..].iter().take(4);
-        let is_recursive =
-            |argument: &&str| argument.starts_with('-') && argument.contains(['r', 'R']);
-        let reads_directories = match texts[index] {
-            "find" | "ls" | "du" | "tree" | "rg" => true,
-            "grep" => arguments.clone().any(is_recursive),
-            _ => false,
-        };
-        reads_directories && arguments.any(|argument| matches!(*argument, "." | "./"))
-    })
 }
 
 fn is_bare_star(pattern: &str) -> bool {

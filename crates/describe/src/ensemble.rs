@@ -20,6 +20,7 @@ mod planned_files;
 mod row_requests;
 mod sandbox_files;
 mod saved_files;
+mod seen_directory;
 mod site_inputs;
 mod spec;
 mod step_overlays;
@@ -36,7 +37,7 @@ use muster_history::paths::local_path;
 use muster_history::records::deliveries::Deliveries;
 use muster_proto::task::{
     Argv, Command, FileRef, InPlace, InputFile, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
-    TaskBody, Template,
+    TaskBody, Template, WHOLE_DIRECTORY,
 };
 use muster_proto::task_set::TaskSet;
 use muster_proto::{Digest, Resources, SourceUrl, os_text};
@@ -62,7 +63,6 @@ pub use spec::{ArgumentOptions, EnsembleSpec};
 pub use task_identities::TaskIdentities;
 pub use task_versions::Fingerprinter;
 
-use argument_names::name_arguments;
 use argument_sources::parse_arguments;
 use command::ParsedCommand;
 use direct_inputs::DirectInputs;
@@ -70,6 +70,7 @@ use input::InputOption;
 use options::{check_placeholders, input_options, output_options, parse_variables};
 use row_requests::PerRowOption;
 use sandbox_files::SandboxFiles;
+use seen_directory::SeenDirectory;
 
 /// The tasks that one command line expands to.
 #[derive(Debug)]
@@ -98,7 +99,11 @@ pub struct Ensemble {
     excluded_paths: Arc<ExcludedPaths>,
     /// The input options of in-place tasks. Their files are checked for changes, not uploaded.
     inputs_in_place: Vec<InputOption>,
+    /// Set if the tasks see the user's directory in their sandboxes.
+    directory: Option<SeenDirectory>,
     outputs: Vec<OutputOption>,
+    /// Whether the tasks return every new or changed file, because no option names their results.
+    returns_unnamed_files: bool,
     /// The output name and destination path of each `--output-to`.
     destinations: Vec<[PlaceholderText; 2]>,
     /// The template, without its command and its files.
@@ -179,11 +184,16 @@ impl Ensemble {
         let row_options = spec.row_options.iter();
         let row_options =
             row_options.map(|(option, text)| PerRowOption::new(*option, text, &sources));
+        let excluded_paths = ExcludedPaths::new(&spec.settings.excluded_paths);
+        let is_sandboxed = spec.settings.in_place.is_none();
+        let sees_directory = is_sandboxed && !spec.options.narrows_inputs();
+        let mut file_finder = CommandFiles::new(entries, excluded_paths.clone());
+        file_finder.expands_bare_star = sees_directory;
         let mut ensemble = Ensemble {
             row_options: row_options.collect::<Result<_, _>>()?,
             command: command.words,
             command_files: command.renamed_files,
-            file_finder: CommandFiles::new(entries, syntax),
+            file_finder,
             syntax,
             declared_outputs: OnceLock::new(),
             warnings: Mutex::default(),
@@ -191,7 +201,9 @@ impl Ensemble {
             site_inputs: Mutex::default(),
             direct_inputs: None,
             inputs: input_options(spec, &sources),
-            excluded_paths: Arc::new(ExcludedPaths::new(&spec.settings.excluded_paths)),
+            excluded_paths: Arc::new(excluded_paths),
+            directory: None,
+            returns_unnamed_files: is_sandboxed && !spec.options.names_results(),
             inputs_in_place: Vec::new(),
             outputs: output_options(spec, &sources),
             destinations: options::destination_options(spec, &sources),
@@ -228,6 +240,10 @@ impl Ensemble {
         let mut named_files = ensemble.find_shared_files(&command.given);
         named_files.retain(|file| command.unsent_program.as_ref() != Some(&file.path));
         ensemble.command_files.extend(named_files);
+        if sees_directory {
+            ensemble.directory = Some(ensemble.choose_directory(spec)?);
+        }
+        ensemble.file_finder.check_sizes()?;
         Ok(ensemble)
     }
 
@@ -475,6 +491,7 @@ impl Ensemble {
             sandbox_files.add_explicit(|files| option.add_to(files, input_files, &row, &row))?;
         }
         self.note_site_inputs(input_files);
+        self.add_seen_directory(&mut sandbox_files, input_files)?;
         let outputs = self.output_files(&row, Placeholders::Without)?;
         self.add_output_directories(&mut sandbox_files, input_files, &outputs)?;
         // If there are arguments, each task carries its own command line. The template's command is
@@ -499,6 +516,40 @@ impl Ensemble {
             ..self.settings.clone()
         };
         Ok(Prepared::new(template, input_files))
+    }
+
+    /// Returns the entries of the user's directory that the tasks see without naming them.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read.
+    pub fn directory_inputs(
+        &self,
+        input_files: &mut InputFiles,
+    ) -> Result<Prepared<Vec<InputFile>>, EnsembleError> {
+        let mut sandbox_files = SandboxFiles::new(0, &self.excluded_paths);
+        self.add_seen_directory(&mut sandbox_files, input_files)?;
+        Ok(Prepared::new(sandbox_files.into_inputs(input_files)?, input_files))
+    }
+
+    fn add_seen_directory(
+        &self,
+        sandbox_files: &mut SandboxFiles,
+        input_files: &mut InputFiles,
+    ) -> Result<(), EnsembleError> {
+        let directory = self.directory.as_ref();
+        let Some(filter) = directory.and_then(|seen| seen.filter(&self.excluded_paths)) else {
+            return Ok(());
+        };
+        let excluded = std::mem::replace(&mut sandbox_files.excluded, filter);
+        let added = input::add_current_dir(sandbox_files, input_files);
+        sandbox_files.excluded = excluded;
+        added
+    }
+
+    /// Returns the stamps of the files that the tasks see without naming them, or `None` if the
+    /// tasks run in place or see only named files.
+    pub fn seen_files(&self) -> Option<&muster_history::fingerprint::Listing> {
+        Some(&self.directory.as_ref()?.stamps)
     }
 
     /// Returns the tasks of `range`, counted from 0, with their files hashed. Blocks while files are read.
@@ -545,8 +596,9 @@ impl Ensemble {
     /// and `input_files` hashes them and queues them for upload with the whole batch.
     fn task(&self, input_files: &mut InputFiles, row: &Row) -> Result<TaskBody, EnsembleError> {
         let mut sandbox_files = SandboxFiles::new(row.number, &self.excluded_paths);
-        let (sandbox_row, mut named_files) = name_arguments(row, self.file_finder.entries())?;
+        let (sandbox_row, mut named_files) = self.name_arguments(row)?;
         named_files.extend(self.find_row_files(row, &sandbox_row));
+        self.file_finder.check_sizes()?;
         for NamedFile { path, name } in &named_files {
             sandbox_files.add_path(input_files, name, &local_path(path))?;
         }
@@ -677,7 +729,9 @@ impl Ensemble {
         let outputs = outputs
             .filter(|output| matches!(output.when, ReturnWhen::Always | ReturnWhen::Success));
         let row = || self.sandbox_row(position).unwrap_or_else(Row::empty);
-        outputs.map(|output| output.name.fill_with(&row(), escape_pattern)).collect()
+        let names = outputs.map(|output| output.name.fill_with(&row(), escape_pattern));
+        let returns_all = self.returns_unnamed_files && location == OutputLocation::Master;
+        names.chain(returns_all.then(|| WHOLE_DIRECTORY.to_owned())).collect()
     }
 
     /// Expands an output name or pattern for the task at `position`.
@@ -688,8 +742,7 @@ impl Ensemble {
 
     /// Returns the row at `position`, with file paths replaced by their names in the sandbox.
     fn sandbox_row(&self, position: u64) -> Option<Row> {
-        let row = self.sources.row(position)?;
-        Some(name_arguments(&row, self.file_finder.entries()).map_or(row, |(row, _)| row))
+        Some(self.renamed_row(&self.sources.row(position)?))
     }
 
     /// Returns the outputs of the template (without placeholders) or of a task (with them).
@@ -699,7 +752,8 @@ impl Ensemble {
         placeholders: Placeholders,
     ) -> Result<Vec<OutputFile>, EnsembleError> {
         let has_placeholders = placeholders == Placeholders::With;
-        let outputs = self.outputs.iter();
+        let unnamed_files = self.returns_unnamed_files.then(OutputOption::whole_directory);
+        let outputs = self.outputs.iter().chain(&unnamed_files);
         outputs
             .filter(|output| output.name.has_placeholders() == has_placeholders)
             .map(|output| output.to_output_file(row, self.settings.in_place.is_some()))
@@ -708,6 +762,15 @@ impl Ensemble {
 }
 
 impl OutputOption {
+    fn whole_directory() -> OutputOption {
+        OutputOption {
+            name: PlaceholderText::new(WHOLE_DIRECTORY, &ArgumentSources::default()),
+            need: OutputNeed::Optional,
+            when: ReturnWhen::Always,
+            location: OutputLocation::Master,
+        }
+    }
+
     fn to_output_file(&self, row: &Row, in_place: bool) -> Result<OutputFile, EnsembleError> {
         let text = self.name.fill_with(row, escape_pattern);
         // Some outputs are optional, because a pattern may match nothing and a failed task may not

@@ -4,6 +4,9 @@
 //! submitting command creates a *marker*: a private directory on the same file system, outside the
 //! user's directory if possible. A worker checks that it can see the marker before it runs a task. Workers
 //! also record their running tasks in the marker.
+//!
+//! Workers on this host need no such proof, so their marker can be on any disk. It then has an
+//! entry that names this host and the directory's device.
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -49,6 +52,54 @@ impl DirectoryMarker {
         directory: &Path,
         lifetime: MarkerLifetime,
     ) -> io::Result<(DirectoryMarker, InPlace)> {
+        let state_base = dirs::state().ok().map(|state| state.join("in-place"));
+        // If the state directory is on another disk, use a hidden directory in an ancestor of the
+        // user's directory, or else in that directory itself.
+        let parents = directory.ancestors().skip(1).chain([directory]);
+        let bases = state_base.into_iter().chain(parents.map(|parent| parent.join(base_name())));
+        let device = fs::metadata(directory)?.dev();
+        DirectoryMarker::create_in(
+            bases.filter(|base| is_on_device(base, device)),
+            directory,
+            lifetime,
+        )
+    }
+
+    /// Like [`DirectoryMarker::create`], for workers on this host. This also works in a read-only
+    /// directory, and leaves nothing near it.
+    ///
+    /// # Errors
+    /// Fails if neither the state directory nor the temporary directory can be written.
+    pub fn create_for_this_host(
+        lifetime: MarkerLifetime,
+    ) -> io::Result<(DirectoryMarker, InPlace)> {
+        let directory = env::current_dir()?;
+        let state_base = dirs::state().ok().map(|state| state.join("in-place"));
+        let bases = state_base.into_iter().chain([env::temp_dir().join(base_name())]);
+        let (marker, in_place) = DirectoryMarker::create_in(bases, &directory, lifetime)?;
+        fs::write(
+            marker.path.join(muster_store::local_device_name(fs::metadata(directory)?.dev())),
+            "",
+        )?;
+        Ok((marker, in_place))
+    }
+
+    /// Creates the marker for a library's tasks, which may still be queued when this process exits.
+    ///
+    /// # Errors
+    /// Fails if no marker can be written.
+    pub fn create_for_queue() -> io::Result<InPlace> {
+        let marker = DirectoryMarker::create(MarkerLifetime::Queue)
+            .or_else(|_| DirectoryMarker::create_for_this_host(MarkerLifetime::Queue));
+        marker.map(|(_, in_place)| in_place)
+    }
+
+    /// Creates the marker in the first of `bases` that can be written.
+    fn create_in(
+        bases: impl Iterator<Item = PathBuf>,
+        directory: &Path,
+        lifetime: MarkerLifetime,
+    ) -> io::Result<(DirectoryMarker, InPlace)> {
         // The name of the marker must not depend on a trailing slash.
         let directory = PathBuf::from_iter(directory.components());
         let metadata = fs::metadata(&directory)?;
@@ -57,16 +108,10 @@ impl DirectoryMarker {
             MarkerLifetime::Queue => hash[..16].to_owned(),
             MarkerLifetime::Command => format!("{}-{}", &hash[..16], std::process::id()),
         };
-        let state_base = dirs::state().ok().map(|state| state.join("in-place"));
-        // If the state directory is on another disk, use a hidden directory in an ancestor of the
-        // user's directory, or else in that directory itself. Each user has their own.
-        let base_name = format!("{BASE_PREFIX}-{}", rustix::process::geteuid().as_raw());
-        let parents = directory.ancestors().skip(1).chain([directory.as_path()]);
-        let fallback_bases = parents.map(|parent| parent.join(&base_name));
-        let mut last_error = io::Error::from(io::ErrorKind::NotFound);
-        for base in state_base.into_iter().chain(fallback_bases) {
-            match create_private(&base, &name, metadata.dev()) {
-                Ok(path) => {
+        let mut last_error = io::Error::from(io::ErrorKind::CrossesDevices);
+        for path in bases.map(|base| base.join(&name)) {
+            match DirBuilder::new().recursive(true).mode(0o700).create(&path) {
+                Ok(()) => {
                     let in_place = in_place_settings(&directory, metadata.ino(), &path);
                     return Ok((DirectoryMarker { path, lifetime }, in_place));
                 }
@@ -87,16 +132,15 @@ impl Drop for DirectoryMarker {
     }
 }
 
-fn create_private(base: &Path, name: &str, device: u64) -> io::Result<PathBuf> {
-    let parent = base.ancestors().find(|path| path.is_dir());
-    let is_same_disk =
-        |path: &Path| fs::metadata(path).is_ok_and(|metadata| metadata.dev() == device);
-    if !parent.is_some_and(is_same_disk) {
-        return Err(io::ErrorKind::CrossesDevices.into());
-    }
-    let path = base.join(name);
-    DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
-    Ok(path)
+/// Returns the name of a directory that holds this user's markers, outside the state directory.
+fn base_name() -> String {
+    format!("{BASE_PREFIX}-{}", rustix::process::geteuid().as_raw())
+}
+
+/// Returns whether `path` is on this device, or would be if it were created.
+fn is_on_device(path: &Path, device: u64) -> bool {
+    let existing = path.ancestors().find_map(|path| fs::metadata(path).ok());
+    existing.is_some_and(|metadata| metadata.dev() == device)
 }
 
 fn in_place_settings(directory: &Path, inode: u64, marker: &Path) -> InPlace {

@@ -18,7 +18,8 @@
 //! - Placeholders, tables and `:::`: `arguments.rs` lists the steps.
 //! - The shell that runs a command: `arguments/shell_line.rs`, and on the worker
 //!   `crates/executor/src/line_shell.rs`.
-//! - Which files are uploaded: `command_files.rs`. They are hashed in `ensemble/input_files.rs`.
+//! - Which files are uploaded: `command_files.rs` and `ensemble/seen_directory.rs`. They are hashed
+//!   in `ensemble/input_files.rs`.
 //! - Which files a task gets from its predecessors: `ensemble/passed_files.rs`.
 //!
 //! # Adding a task option
@@ -45,7 +46,6 @@ pub mod failed_outputs;
 pub mod in_place;
 pub mod input_pattern;
 pub mod library;
-pub mod notes;
 pub mod parallel_files;
 pub mod sandbox_name;
 pub mod sandbox_path;

@@ -8,11 +8,12 @@ use muster_store::FileError;
 
 mod checked_options;
 mod inputs;
+mod named_files;
 mod new_task;
 mod packed_directories;
 mod task_inputs;
 
-pub use checked_options::{CheckedOptions, input_name};
+pub use checked_options::{CheckedOptions, MapDirectory, input_name};
 pub use inputs::{QueueInput, QueueInputs, buffer_name, is_buffer};
 pub use new_task::{
     InputSource, NewInput, NewOutput, NewTask, check_template, cores_milli, default_template,

@@ -15,24 +15,11 @@ pub enum Syntax {
 }
 
 impl Syntax {
-    /// Formats the option that uploads a path or pattern.
-    pub fn input(self, path: &str) -> String {
-        self.option("input", &[path.to_owned()])
-    }
-
-    pub fn in_place(self) -> &'static str {
+    /// Formats the options that run in place, send only the named files, and send all files.
+    pub fn directory_options(self) -> [&'static str; 3] {
         match self {
-            Syntax::CommandLine => "--in-place",
-            Syntax::Python => "in_place=True",
-        }
-    }
-
-    /// Formats the two alternatives to declaring each file: running in place, or transferring the
-    /// whole directory.
-    pub fn catch_all_options(self) -> &'static str {
-        match self {
-            Syntax::CommandLine => "--in-place, or --input . --output .",
-            Syntax::Python => r#"in_place=True, or input=".", output=".""#,
+            Syntax::CommandLine => ["--in-place", "--sandbox", "--input ."],
+            Syntax::Python => ["in_place=True", "sandbox=True", r#"input=".""#],
         }
     }
 

@@ -68,6 +68,9 @@ pub struct TaskOptions {
     pub allow_unchanged: bool,
     /// Whether the tasks run in the current directory instead of sandboxes.
     pub in_place: bool,
+    /// Whether the tasks get only the files that are named or declared.
+    #[serde(skip_serializing_if = "muster_proto::tagged::is_default")]
+    pub sandbox: bool,
     /// The directory into which outputs are downloaded.
     pub output_dir: Option<String>,
     /// CPU cores in thousandths; one core by default.
@@ -178,7 +181,8 @@ const IN_PLACE: OptionPredicate = ("in_place", |options| options.in_place);
 const SPECULATE: OptionPredicate = ("speculate", |options| options.speculate_percent.is_some());
 
 /// Pairs of mutually exclusive options.
-const CONFLICTS: [(OptionPredicate, OptionPredicate); 11] = [
+const CONFLICTS: [(OptionPredicate, OptionPredicate); 12] = [
+    (IN_PLACE, ("sandbox", |options| options.sandbox)),
     (IN_PLACE, ("output_to", |options| !options.output_to.is_empty())),
     (IN_PLACE, ("unpack", |options| !options.unpack.is_empty())),
     (IN_PLACE, ("software", |options| options.software.is_some())),
@@ -298,6 +302,27 @@ impl TaskOptions {
     pub fn has_inputs(&self) -> bool {
         let count = self.input.len() + self.unpack.len() + self.piece.len() + self.url.len();
         count > 0 || self.software.is_some()
+    }
+
+    /// Returns whether an option needs a sandbox. Otherwise the tasks of a local run work in place.
+    pub fn needs_sandbox(&self) -> bool {
+        let in_place = TaskOptions { in_place: true, ..self.clone() };
+        CONFLICTS.iter().any(|(first, second)| first.1(&in_place) && second.1(&in_place))
+            || self.has_inputs()
+            || self.outputs().next().is_some()
+            || !self.exclude_input.is_empty()
+            || self.output_dir.is_some()
+            || self.disk_bytes > 0
+    }
+
+    /// Returns whether a sandbox has only the named and declared files, instead of the directory.
+    pub fn narrows_inputs(&self) -> bool {
+        self.sandbox || !self.input.is_empty()
+    }
+
+    /// Returns whether an option names what a successful task returns.
+    pub fn names_results(&self) -> bool {
+        self.outputs().any(|output| matches!(output.when, ReturnWhen::Always | ReturnWhen::Success))
     }
 
     /// Returns the outputs declared by all options.

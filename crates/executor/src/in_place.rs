@@ -42,19 +42,26 @@ impl UserDirectory {
     /// Opens the directory. Returns `None` if its path is missing on this host, or is a different
     /// directory.
     pub fn open(spec: &InPlace) -> Option<Self> {
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
         let open = |path: &str, extra_flags| {
             let path = os_text::decode(path);
             rustix::fs::openat(CWD, &*path, flags | extra_flags, Mode::empty()).ok()
         };
-        let dir = open(&spec.directory, OFlags::empty())?;
+        // A task may work in a directory that it cannot list.
+        let dir = open(&spec.directory, OFlags::RDONLY)
+            .or_else(|| open(&spec.directory, OFlags::PATH))?;
         let marker = open(&spec.marker, OFlags::NOFOLLOW)?;
         let dir_stat = rustix::fs::fstat(&dir).ok()?;
         let marker_stat = rustix::fs::fstat(&marker).ok()?;
         // Ignore the setgid bit, which the marker inherits in a group's project directory.
         let is_private = marker_stat.st_uid == rustix::process::geteuid().as_raw()
             && Mode::from_raw_mode(marker_stat.st_mode) - Mode::SGID == Mode::RWXU;
-        let is_same = dir_stat.st_ino == spec.inode && dir_stat.st_dev == marker_stat.st_dev;
+        let names_device = || {
+            let name = muster_store::local_device_name(dir_stat.st_dev);
+            rustix::fs::statat(&marker, name, AtFlags::empty()).is_ok()
+        };
+        let is_same = dir_stat.st_ino == spec.inode
+            && (dir_stat.st_dev == marker_stat.st_dev || names_device());
         (is_private && is_same).then_some(Self { dir, marker })
     }
 }

@@ -32,7 +32,7 @@
 //! - Delivering results: `run/delivery.rs`, `receive/download.rs` and
 //!   `connect/client/write_files.rs`.
 //! - Whether a result overwrites a file: `places.rs`.
-//! - Notes about missing or discarded files: `receive/notes.rs`.
+//! - Notes about missing programs and unmatched patterns: `receive/notes.rs`.
 //! - Which failures share a report: `receive/failure_reports.rs`.
 //! - Task keys and live output in libraries: `queue/task_keys.rs` and `queue/live_output.rs`.
 //! - Following a master after a failover or restore: `connect/client/master_address.rs` and

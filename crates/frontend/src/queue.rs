@@ -13,6 +13,7 @@ mod live_output;
 mod notes;
 mod observer;
 mod outcome;
+mod pending_files;
 mod recorded_run;
 mod remote_master;
 mod session;

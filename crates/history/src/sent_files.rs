@@ -2,13 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
 use crate::paths::{normalize, with_directories};
 
 /// The paths that are sent with a task. Each file is listed both by its local path and by its name
 /// in the task's sandbox. A directory includes everything below it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SentFiles(BTreeSet<String>);
 
 impl SentFiles {
@@ -28,19 +26,8 @@ impl SentFiles {
             || candidates.next().is_some_and(|candidate| candidate.starts_with(&prefix))
     }
 
-    /// Iterates over the paths that are outside the current directory.
-    pub fn outside(&self) -> impl Iterator<Item = String> {
-        let paths = self.0.iter();
-        paths.filter(|path| path.starts_with('/') || path.starts_with("../")).cloned()
-    }
-
     pub fn paths(&self) -> impl Iterator<Item = &String> {
         self.0.iter()
-    }
-
-    /// Returns the number of paths.
-    pub fn count(&self) -> usize {
-        self.0.len()
     }
 }
 

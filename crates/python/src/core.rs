@@ -126,7 +126,9 @@ impl Core {
             key,
         };
         // Release the GIL only if submitting may block on reading inputs.
-        let has_inputs = !task.inputs.is_empty() || options.0.options().has_inputs();
+        let has_inputs = !task.inputs.is_empty()
+            || options.0.options().has_inputs()
+            || options.0.adds_named_files() && task.has_files();
         let submit = || self.0.submit_with(number, &options.0, task);
         if has_inputs { py.detach(submit) } else { submit() }.map_err(to_python)
     }

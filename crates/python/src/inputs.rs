@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use muster_describe::command_files::{LocalEntries, LocalEntry};
 use muster_describe::library::{InputSource, NewInput, parse_name};
-use muster_proto::task::{Dependency, DependencyKind, InputKind};
+use muster_proto::task::{Dependency, DependencyKind, InputKind, Overlay};
 use muster_proto::{TaskId, os_text};
 use pyo3::prelude::*;
 
@@ -57,18 +57,21 @@ pub fn parse_input((source, name, kind): Input) -> PyResult<NewInput> {
     Ok(NewInput { source, name, kind })
 }
 
-/// A dependency as Python passes it: `(number, is_id, option, (output, name))`.
+/// A dependency as Python passes it: `(number, is_id, option, (output, name), step)`.
 ///
 /// `number` identifies the predecessor, by the master's task id if `is_id` is set and otherwise by
 /// its number in this queue. `option` is the kind, such as `after`. For `input_from`, the
-/// predecessor's file `output` becomes the input `name`.
-pub type Awaited = (u64, bool, String, (String, String));
+/// predecessor's file `output` becomes the input `name`. For `overlay`, all its outputs go to the
+/// directory `name`, with the [`Overlay::step`] `step`.
+pub type Awaited = (u64, bool, String, (String, String), u32);
 
 /// Converts a Python dependency tuple to the queue's type.
 ///
 /// # Errors
 /// Fails if the option is unknown or the name is invalid.
-pub fn parse_dependency((number, is_id, option, (output, name)): Awaited) -> PyResult<Dependency> {
+pub fn parse_dependency(
+    (number, is_id, option, (output, name), step): Awaited,
+) -> PyResult<Dependency> {
     let kind = match option.as_str() {
         "after" => DependencyKind::Succeeded,
         "after_end" => DependencyKind::Ended,
@@ -77,6 +80,11 @@ pub fn parse_dependency((number, is_id, option, (output, name)): Awaited) -> PyR
             parse_name(&output).map_err(to_python)?,
             parse_name(&name).map_err(to_python)?,
         ),
+        "overlay" => DependencyKind::Overlay(Box::new(
+            Overlay::of_all_outputs(TaskId(number), &name, step).ok_or_else(|| {
+                value_error(format!("{name:?} cannot be a directory in a sandbox"))
+            })?,
+        )),
         _ => {
             return Err(value_error(format!("{option:?} is not a kind of dependency")));
         }

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use muster_describe::ensemble::{
     Ensemble, EnsembleError, EnsembleSpec, EnsembleTask, ExpectedOutput, MapPredecessors, MapSpec,
 };
-use muster_describe::in_place::{DirectoryMarker, MarkerLifetime};
+use muster_describe::in_place::DirectoryMarker;
+use muster_describe::library::MapDirectory;
 use muster_describe::syntax::Syntax;
 use muster_describe::task_options::TaskHosts;
 use muster_frontend::queue::{BegunRun, EndedTask, QueueRequest, RunRequest};
-use muster_frontend::receive::notes::{RunNotes, UnmatchedPatterns};
+use muster_frontend::receive::notes::{RunNotes, TaskFacts, UnmatchedPatterns};
 use muster_history::paths::{local_path, text_of};
 use muster_proto::TaskId;
 use muster_proto::earlier_work::Resumed;
@@ -20,7 +21,7 @@ use pyo3::types::PyString;
 
 use crate::core::Core;
 use crate::errors::{MusterError, value_error};
-use crate::options::{Setting, collect};
+use crate::options::{Options, Setting, collect};
 use crate::outcome::Outcome;
 use crate::pattern::to_exception;
 
@@ -32,6 +33,10 @@ pub struct PlannedMap {
     ensemble: Option<Arc<Ensemble>>,
     /// Set while the tasks are being submitted.
     begun: Option<BegunRun>,
+    /// The files that all tasks share, until the tasks have been submitted.
+    directory: Option<Arc<MapDirectory>>,
+    /// The options of the last submitted task, before and after [`PlannedMap::apply`].
+    last_options: Option<(Py<Options>, Py<Options>)>,
     notes: RunNotes,
     patterns: UnmatchedPatterns,
 }
@@ -50,6 +55,8 @@ struct Description<'py> {
     has_generated_dir: bool,
     renamed_outputs: Vec<(PathBuf, PathBuf)>,
     other_inputs: String,
+    /// Whether the tasks run in place unless an option needs a sandbox.
+    is_local: bool,
     /// The fields of [`MapPredecessors`].
     after: Vec<Expected>,
     after_each: Vec<(u64, Vec<Expected>)>,
@@ -101,8 +108,9 @@ impl PlannedMap {
             }
         }
         spec.options = collect(&map.settings)?;
-        let marker = spec.options.in_place.then(|| DirectoryMarker::create(MarkerLifetime::Queue));
-        let in_place = marker.transpose()?.map(|(_, settings)| settings);
+        spec.options.in_place |= map.is_local && !spec.options.needs_sandbox();
+        spec.options.check().map_err(|error| value_error(error.to_string()))?;
+        let in_place = spec.options.in_place.then(DirectoryMarker::create_for_queue).transpose()?;
         let spec = Arc::new(spec).to_ensemble(TaskHosts::Others, in_place);
         let mut ensemble = py.detach(|| Ensemble::new(&spec)).map_err(to_error)?;
         let each = map.after_each.into_iter();
@@ -111,9 +119,40 @@ impl PlannedMap {
             each: each.map(|(task, outputs)| (TaskId(task), to_outputs(outputs))).collect(),
             ancestors: to_outputs(map.ancestors),
         });
-        let notes = RunNotes::new(Syntax::Python, ensemble.related_files());
-        let patterns = UnmatchedPatterns::new(&spec.output_patterns());
-        Ok(PlannedMap { spec, ensemble: Some(Arc::new(ensemble)), begun: None, notes, patterns })
+        let directory = py.detach(|| MapDirectory::read(&ensemble)).map_err(to_error)?;
+        Ok(PlannedMap {
+            ensemble: Some(Arc::new(ensemble)),
+            begun: None,
+            directory: Some(Arc::new(directory)),
+            last_options: None,
+            notes: RunNotes::new(Syntax::Python),
+            patterns: UnmatchedPatterns::new(&spec.output_patterns()),
+            spec,
+        })
+    }
+
+    #[getter]
+    fn is_in_place(&self) -> bool {
+        self.spec.options.in_place
+    }
+
+    /// Whether the tasks see the user's directory in their sandboxes.
+    #[getter]
+    fn sees_directory(&self) -> bool {
+        !self.is_in_place() && !self.spec.options.narrows_inputs()
+    }
+
+    /// Returns a task's options together with the files that all tasks share.
+    fn apply(&mut self, py: Python<'_>, options: Py<Options>) -> PyResult<Py<Options>> {
+        if let Some((given, applied)) = &self.last_options
+            && given.is(&options)
+        {
+            return Ok(applied.clone_ref(py));
+        }
+        let directory = self.directory.as_ref().ok_or_else(submitted)?;
+        let applied = Py::new(py, Options(options.get().0.in_map(directory)))?;
+        self.last_options = Some((options, applied.clone_ref(py)));
+        Ok(applied)
     }
 
     fn task(&self, row: u64) -> PyResult<PlannedTask> {
@@ -137,13 +176,6 @@ impl PlannedMap {
     /// Returns the warnings about the command and its files.
     fn take_warnings(&self) -> PyResult<Vec<String>> {
         Ok(self.ensemble()?.take_warnings())
-    }
-
-    /// Describes which files of the current directory the tasks do not get, except the `known` ones.
-    fn sandbox_notice(&self, known: Vec<PathBuf>) -> PyResult<Option<String>> {
-        let ensemble = self.ensemble()?;
-        let output_dir = ensemble.parse_placeholders(&self.spec.result_paths[0]);
-        Ok(ensemble.sandbox_notice(&output_dir, &|| known.iter().map(text_of).collect()))
     }
 
     /// Resumes and records the map. Returns its run number, the digest of its command, and warnings.
@@ -208,6 +240,8 @@ impl PlannedMap {
     /// `unsent` is a reserved number that was not submitted, and that the record must not wait for.
     fn close(&mut self, core: &Core, unsent: Option<u64>) {
         self.begun = None;
+        self.directory = None;
+        self.last_options = None;
         unsent.into_iter().for_each(|number| core.0.state().release_from_run(number));
     }
 
@@ -217,7 +251,11 @@ impl PlannedMap {
         if let (Some(ensemble), Some(ran)) = (&self.ensemble, &ended.ran)
             && let Some(position) = ensemble.position_of(row)
         {
-            self.notes.add(ran, &ended.downloaded.stderr, &EnsembleTask { ensemble, position });
+            self.notes.add(
+                ran,
+                &ended.downloaded.stderr,
+                TaskFacts::of(&EnsembleTask { ensemble, position }),
+            );
             let fill = |name: &str| ensemble.fill_output(name, position);
             self.patterns.add_filled(ran, &ended.downloaded.packed_entries, fill);
         }

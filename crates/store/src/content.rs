@@ -62,6 +62,7 @@ mod writer;
 pub use availability::{Availability, ReadFault};
 pub use checkout::{COPIED_BYTES_MAX, CheckoutMode, ExclusiveLink, FileUse, cannot_link};
 pub use error::ContentError;
+pub(crate) use seal::BOOT_ID;
 pub use seal::seal;
 
 pub use hash_cache::{HashCache, SETTLED_NS, Stamp};

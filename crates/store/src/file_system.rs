@@ -99,6 +99,13 @@ pub fn measure_space(file: impl AsFd) -> io::Result<DiskSpace> {
     })
 }
 
+/// Returns a file name that identifies a device of this host. Other hosts give other devices the
+/// same number.
+pub fn local_device_name(device: u64) -> String {
+    let boot = String::from_utf8_lossy(crate::content::BOOT_ID.as_deref().unwrap_or_default());
+    format!("device-{device}-{}", boot.trim())
+}
+
 /// Creates an anonymous file in `dir`. Without `O_TMPFILE`, as on NFS, a named file is created and
 /// unlinked at once.
 ///

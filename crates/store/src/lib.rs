@@ -57,7 +57,9 @@ pub use content::{
 pub use disk::{disable_syncs, is_full};
 pub use disk_hash_cache::DiskHashCache;
 pub use file_error::FileError;
-pub use file_system::{FileSystem, FileSystemKind, create_probe_file, measure_space};
+pub use file_system::{
+    FileSystem, FileSystemKind, create_probe_file, local_device_name, measure_space,
+};
 pub use host_share::{FetchClaim, HostShare, ShareResult, StoreOwner};
 pub use image::is_image;
 pub use journal::{

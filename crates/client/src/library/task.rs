@@ -23,8 +23,9 @@ use muster_proto::{TaskId, os_text};
 /// Each option of `muster submit` has a method of the same name. For repeatable options, each call
 /// adds a value. Invalid values are reported when you submit the task.
 ///
-/// A task runs in its own directory, called the sandbox. The sandbox contains only the declared
-/// inputs, and only the declared outputs are downloaded.
+/// A task runs in its own directory, called the sandbox. The sandbox contains the files that the
+/// command names, and the declared inputs. If you declare no output, every new or changed file is
+/// downloaded.
 ///
 /// ```
 /// use std::time::Duration;
@@ -221,6 +222,12 @@ impl Task {
     /// the directory.
     pub fn in_place(self) -> Task {
         self.with_option("in_place", OptionValue::Flag(true))
+    }
+
+    /// Gives the task only the files that its command names, and its declared inputs. This is the
+    /// default for a single task.
+    pub fn sandbox(self) -> Task {
+        self.with_option("sandbox", OptionValue::Flag(true))
     }
 }
 
@@ -526,7 +533,7 @@ impl Task {
 impl Task {
     /// Returns whether submitting the task may block on files or downloads.
     pub(super) fn reads_files(&self) -> bool {
-        self.options.has_inputs() || self.options.in_place || !self.body.inputs.is_empty()
+        self.options.has_inputs() || self.options.in_place || self.body.has_files()
     }
 
     fn with_option(self, name: &str, value: OptionValue) -> Task {
@@ -617,6 +624,7 @@ mod tests {
             (new().checkpoint("a"), "checkpoint a"),
             (new().allow_unchanged(), "allow-unchanged"),
             (new().in_place(), "in-place"),
+            (new().sandbox(), "sandbox"),
             (new().cores(2), "cores 2"),
             (new().memory(4 << 30), "memory 4096"),
             (new().disk("1G"), "disk 1GiB"),

@@ -14,19 +14,11 @@ pub struct DeclaredOutputs {
     names: HashSet<String>,
     /// The patterns, keyed by their literal prefix.
     patterns: HashMap<String, Vec<String>>,
-    /// All ancestor directories of the outputs.
-    directories: HashSet<String>,
-    /// Whether an output has a wildcard in its directory, as in `run*/log.txt`.
-    has_pattern_directory: bool,
 }
 
 impl DeclaredOutputs {
     /// Adds a name or a pattern.
     pub fn add(&mut self, text: &str) {
-        if let Some((directory, _)) = normalize(text).rsplit_once('/') {
-            self.has_pattern_directory |= is_pattern(directory);
-            self.directories.extend(with_directories(directory).map(str::to_owned));
-        }
         if !is_pattern(text) {
             self.names.insert(normalize(text));
             return;
@@ -43,11 +35,6 @@ impl DeclaredOutputs {
     /// Whether an output has exactly this name.
     pub fn has_name(&self, path: &str) -> bool {
         self.names.contains(&normalize(path))
-    }
-
-    /// Returns whether `directory` may contain an output.
-    pub(crate) fn may_have_output_in(&self, directory: &str) -> bool {
-        self.directories.contains(directory) || self.has_pattern_directory
     }
 
     /// Whether an output names or matches `path`. Patterns that match everything are ignored.

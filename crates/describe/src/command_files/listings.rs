@@ -30,15 +30,6 @@ impl Listings {
         Listings { base: local_path(base), cache: Mutex::default() }
     }
 
-    /// Returns the metadata of `path`. Skips the system call if its first component is not in the
-    /// cached listing.
-    pub fn metadata(&self, path: &str) -> Option<fs::Metadata> {
-        let first = path.trim_start_matches("./").split('/').next()?;
-        let is_listed = matches!(first, ".." | "")
-            || self.names("").binary_search_by(|name| name.as_str().cmp(first)).is_ok();
-        is_listed.then(|| fs::metadata(self.base.join(local_path(path))).ok())?
-    }
-
     /// Returns the paths that complete the prefix `start`. For example, `data/a` may yield
     /// `data/a1.txt` and `data/ab`.
     pub fn starting_with(&self, start: &str) -> Vec<String> {

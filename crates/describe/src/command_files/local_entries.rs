@@ -1,7 +1,7 @@
 //! Decides which arguments name local files or directories to upload.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::Metadata;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
@@ -84,7 +84,7 @@ impl LocalEntries {
             return LocalEntry::None;
         }
         let mut cache = self.is_small_by_path.lock().unwrap_or_else(PoisonError::into_inner);
-        if *cache.entry(path).or_insert_with_key(|path| is_small(vec![path.clone()], 0, 0)) {
+        if *cache.entry(path).or_insert_with_key(|path| is_within_limit([path.clone()])) {
             LocalEntry::Uploaded
         } else {
             LocalEntry::Large
@@ -92,46 +92,41 @@ impl LocalEntries {
     }
 }
 
-/// Returns whether `paths` together are within the upload limits for one directory.
-pub(super) fn is_within_limit(paths: &[String]) -> bool {
-    if paths.len() as u64 > DIRECTORY_FILES_MAX {
-        return false;
+/// Returns whether the files and directories `paths` together are within the upload limit. Stops
+/// as soon as the limit is exceeded.
+pub(super) fn is_within_limit(paths: impl IntoIterator<Item = PathBuf>) -> bool {
+    let mut size = DirectorySize::default();
+    let mut entries = paths.into_iter().flat_map(|path| walkdir::WalkDir::new(path).into_iter());
+    entries.all(|entry| {
+        entry.and_then(|entry| entry.metadata()).ok().is_none_or(|metadata| size.add(&metadata))
+    })
+}
+
+/// Counts the entries of a directory that is uploaded although no `--input` declares it.
+#[derive(Debug, Default)]
+pub(crate) struct DirectorySize {
+    bytes: u64,
+    entries: u64,
+}
+
+impl DirectorySize {
+    /// Adds an entry. Returns whether the directory is still within the limit.
+    pub fn add(&mut self, metadata: &Metadata) -> bool {
+        self.entries += 1;
+        self.bytes += if metadata.is_file() { metadata.len() } else { 0 };
+        self.bytes <= DIRECTORY_BYTES_MAX && self.entries <= DIRECTORY_ENTRIES_MAX
     }
-    let (directories, files): (Vec<PathBuf>, Vec<PathBuf>) =
-        paths.iter().map(|path| local_path(path)).partition(|path| path.is_dir());
-    let bytes = files.iter().flat_map(fs::metadata).map(|metadata| metadata.len()).sum();
-    bytes <= DIRECTORY_BYTES_MAX && is_small(directories, bytes, paths.len() as u64)
-}
 
-/// Describes the upload limit for a warning.
-pub(super) fn describe_limit() -> String {
-    format!("more than {} MiB or {DIRECTORY_FILES_MAX} files", DIRECTORY_BYTES_MAX >> 20)
-}
-
-/// Whether the `pending` directories, added to the `bytes` and `files` already counted, are within
-/// the limits. Stops as soon as a limit is exceeded.
-fn is_small(mut pending: Vec<PathBuf>, mut bytes: u64, mut files: u64) -> bool {
-    while let Some(path) = pending.pop() {
-        for entry in fs::read_dir(path).into_iter().flatten().flatten() {
-            let Ok(metadata) = entry.metadata() else {
-                continue;
-            };
-            files += 1;
-            if metadata.is_dir() {
-                pending.push(entry.path());
-            } else {
-                bytes += metadata.len();
-            }
-            if bytes > DIRECTORY_BYTES_MAX || files > DIRECTORY_FILES_MAX {
-                return false;
-            }
-        }
+    pub fn is_empty(&self) -> bool {
+        self.entries == 0
     }
-    true
+
+    /// Describes what exceeds the limit.
+    pub fn limit() -> String {
+        format!("more than {} MiB or {DIRECTORY_ENTRIES_MAX} entries", DIRECTORY_BYTES_MAX >> 20)
+    }
 }
 
-/// The maximum size of a directory that is uploaded because an argument names it. Copying this much
-/// takes about a second.
+/// Copying this much takes about a second.
 const DIRECTORY_BYTES_MAX: u64 = 256 << 20;
-/// Maximum number of entries in a directory that is uploaded because an argument names it.
-const DIRECTORY_FILES_MAX: u64 = 20_000;
+const DIRECTORY_ENTRIES_MAX: u64 = 20_000;

@@ -2,66 +2,87 @@
 
 use std::collections::BTreeMap;
 
+use muster_history::paths::{normalize, text_of};
 use muster_proto::{RelPath, os_text};
 
-use super::EnsembleError;
+use super::{Ensemble, EnsembleError};
 use crate::arguments::Row;
-use crate::command_files::{LocalEntries, NamedFile};
-use crate::sandbox_name::SandboxName;
+use crate::command_files::{NamedFile, parts_of};
+use crate::sandbox_name::{SandboxName, outside_relative_name, parse_name};
 
-/// Replaces the file paths in `row` with sandbox paths. Returns the new row and the files to
-/// upload.
-///
-/// A file from outside the current directory gets its base name: `../data/a.txt` becomes `a.txt`.
-/// If another argument has taken that name, the command gets the relative path `../data/a.txt`.
-pub(super) fn name_arguments(
-    row: &Row,
-    entries: &LocalEntries,
-) -> Result<(Row, Vec<NamedFile>), EnsembleError> {
-    let mut values = row.values.clone();
-    let mut files = Vec::new();
-    let mut used_names: BTreeMap<RelPath, &String> = BTreeMap::new();
-    let mut outside_files = Vec::new();
-    // Files inside the current directory keep their paths, so they claim their names first.
-    for (index, value) in row.values.iter().enumerate() {
-        if !entries.contains(value) {
-            continue;
-        }
-        let sandbox_name = SandboxName::of(value)?;
-        if sandbox_name.is_renamed {
-            outside_files.push((index, value, sandbox_name));
-            continue;
-        }
-        used_names.insert(sandbox_name.name.clone(), value);
-        files.push(NamedFile { path: value.clone(), name: sandbox_name.name });
-    }
-    for (index, value, sandbox_name) in outside_files {
-        let relative_path = sandbox_name.outside_name.or_else(|| relative_to_current_dir(value));
-        let is_name_free = used_names.get(&sandbox_name.name).is_none_or(|other| *other == value);
-        // A file given by a relative path, such as `../data/a.txt`, stays available to the task
-        // under that path, in addition to its base name.
-        let mut names: Vec<RelPath> =
-            relative_path.clone().filter(|_| !value.starts_with('/')).into_iter().collect();
-        match relative_path {
-            Some(relative_path) if !is_name_free => {
-                values[index] = os_text::encode(&relative_path.as_bytes()).into_owned();
-                names = vec![relative_path];
-            }
-            Some(_) | None => {
-                values[index] = sandbox_name.word;
-                used_names.insert(sandbox_name.name.clone(), value);
-                names.push(sandbox_name.name);
+impl Ensemble {
+    /// Replaces the file paths in `row` with sandbox paths. Returns the new row and the files to
+    /// upload.
+    ///
+    /// A file from outside the current directory gets its base name, so that outputs can be named
+    /// after it: `../data/a.txt` becomes `a.txt`. It keeps its path if the command uses the name of
+    /// its directory, or if another argument, an output or a word of the command has that name.
+    pub(super) fn name_arguments(&self, row: &Row) -> Result<(Row, Vec<NamedFile>), EnsembleError> {
+        let mut inside = Vec::new();
+        let mut outside = Vec::new();
+        for (index, path) in row.values.iter().enumerate() {
+            if self.file_finder.entries().contains(path) {
+                match SandboxName::of(path)? {
+                    name if name.is_renamed => outside.push((index, name)),
+                    name => inside.push(NamedFile { path: path.clone(), name: name.name }),
+                }
             }
         }
-        files.extend(names.into_iter().map(|name| NamedFile { path: value.clone(), name }));
+        if outside.is_empty() {
+            return Ok((row.clone(), inside));
+        }
+        let mut values = row.values.clone();
+        outside.iter().for_each(|(index, name)| values[*index].clone_from(&name.word));
+        let keeps_paths = self.command_pattern.loses_directory(row, &row.renamed(values.clone()));
+        let mut owners = BTreeMap::from_iter(self.names_in_use(row).map(|name| (name, None)));
+        let mut files = inside;
+        for (index, sandbox_name) in outside {
+            let path = &row.values[index];
+            let mut add = |name| files.push(NamedFile { path: path.clone(), name });
+            // A file stays available under its relative path, in addition to its base name.
+            sandbox_name.outside_name.clone().into_iter().for_each(&mut add);
+            let owner = owners.entry(normalize(&sandbox_name.word)).or_insert(Some(path));
+            if keeps_paths || sandbox_name.outside_name.is_some() && *owner != Some(path) {
+                values[index].clone_from(path);
+            } else if *owner != Some(path)
+                && let Some(name) = relative_name(path, &sandbox_name.name)
+            {
+                values[index] = os_text::encode(&name.as_bytes()).into_owned();
+                add(name);
+            } else {
+                add(sandbox_name.name);
+            }
+        }
+        Ok((row.renamed(values), files))
     }
-    Ok((row.renamed(values), files))
+
+    /// Returns `row` with file paths replaced by their names in the sandbox.
+    pub(super) fn renamed_row(&self, row: &Row) -> Row {
+        self.name_arguments(row).map_or_else(|_| row.clone(), |(renamed, _)| renamed)
+    }
+
+    /// Iterates over the names that a task's arguments, command and outputs have as typed.
+    fn names_in_use(&self, row: &Row) -> impl Iterator<Item = String> {
+        let pattern = &self.command_pattern;
+        let mut names = row.values.clone();
+        for word in pattern.shared_words().into_iter().chain(pattern.row_words(row)) {
+            names.extend(parts_of(&word.text).map(str::to_owned));
+            names.push(word.text);
+        }
+        names.extend(self.outputs.iter().map(|output| output.name.fill(row)));
+        names.into_iter().map(|name| normalize(&name))
+    }
 }
 
-/// Converts an absolute path to one relative to the current directory.
-fn relative_to_current_dir(path: &str) -> Option<RelPath> {
+/// Returns a name in the sandbox for `path` that differs from `taken`: its path below the current
+/// directory, or else a path that leads up to the root and down again.
+fn relative_name(path: &str, taken: &RelPath) -> Option<RelPath> {
     let current_dir = std::env::current_dir().ok()?;
-    let levels = current_dir.components().count() - 1;
-    let name = format!("{}{}", "../".repeat(levels), path.trim_start_matches('/'));
-    RelPath::of_bytes(&os_text::decode(&name)).ok()
+    let absolute = current_dir.join(muster_history::paths::local_path(path));
+    let below = absolute.strip_prefix(&current_dir).ok();
+    let below = below.and_then(|below| parse_name(&text_of(below)).ok());
+    below.filter(|name| name != taken).or_else(|| {
+        let levels = current_dir.components().count() - 1;
+        outside_relative_name(&format!("{}{}", "../".repeat(levels), text_of(absolute)))
+    })
 }

@@ -188,7 +188,7 @@ impl DirectoryFiles {
 
 /// Returns whether the link `name` points inside the listed directory, judging only by the text of
 /// `target`.
-fn stays_inside(name: &[u8], target: &[u8]) -> bool {
+pub(super) fn stays_inside(name: &[u8], target: &[u8]) -> bool {
     let mut depth = name.iter().filter(|byte| **byte == b'/').count();
     for part in target.split(|byte| *byte == b'/') {
         match part {

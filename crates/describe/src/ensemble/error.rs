@@ -8,7 +8,9 @@ use muster_proto::task::InvalidArgv;
 use muster_proto::text::quantity::counted;
 
 use crate::arguments::InvalidArguments;
+use crate::command_files::DirectorySize;
 use crate::sandbox_name::InvalidName;
+use crate::syntax::{Syntax, printable};
 use crate::task_options::InvalidOption;
 
 /// The reason why the tasks cannot be built from the command line and its files.
@@ -51,6 +53,25 @@ pub enum EnsembleError {
     /// A file cannot be read.
     #[error("cannot read {}: {source}", path.display())]
     File { path: PathBuf, source: std::io::Error },
+    /// The command names a file in a directory that is not sent.
+    #[error(
+        "the command names {}, and its program may need other files beside it, but this directory {reason}, \
+         so it is not sent; add {} to run in it on workers that can see it, {} to send only the files \
+         that the command names, or {} to send all of it",
+        printable(path),
+        syntax.directory_options()[0],
+        syntax.directory_options()[1],
+        syntax.directory_options()[2]
+    )]
+    DirectoryNotSent { path: String, reason: String, syntax: Syntax },
+    /// The command names a directory or pattern that is too large to upload without `--input`.
+    #[error(
+        "the command names {}, which has {}; declare it with --input to send it all the same, or with \
+         --exclude-input if the tasks do not read it, or use --in-place",
+        printable(.0),
+        DirectorySize::limit()
+    )]
+    TooLarge(String),
     /// A file name is not valid in a task's directory.
     #[error(transparent)]
     Name(#[from] InvalidName),
@@ -88,7 +109,7 @@ pub enum EnsembleError {
     NotSent(String),
     /// A task names too many outputs of its predecessors.
     #[error(
-        "a task names more outputs of its predecessors than the limit of {}: wait for these tasks first",
+        "a task gets more outputs of its predecessors than the limit of {}: wait for these tasks first, or use --sandbox if it does not read them",
         muster_proto::limits::PREDECESSORS_MAX - 1
     )]
     ManyPassedFiles,
@@ -144,7 +165,7 @@ impl Diagnostic for EnsembleError {
             EnsembleError::Argv { .. } => "MU0503",
             EnsembleError::NotSent(_) => "MU0308",
             EnsembleError::File { .. } => "MU0504",
-
+            EnsembleError::DirectoryNotSent { .. } | EnsembleError::TooLarge(_) => "MU0520",
             EnsembleError::Name { .. } => "MU0505",
             EnsembleError::SameName { .. } | EnsembleError::ConflictingInputName(_) => "MU0506",
             EnsembleError::SharedOutput { .. } => "MU0507",

@@ -374,7 +374,7 @@ pub(crate) fn split_input(text: &str) -> impl Iterator<Item = (&str, Option<&str
 }
 
 /// Adds the contents of the current directory.
-fn add_current_dir(
+pub(super) fn add_current_dir(
     sandbox_files: &mut SandboxFiles,
     input_files: &mut InputFiles,
 ) -> Result<(), EnsembleError> {

@@ -10,7 +10,7 @@ use muster_history::sent_files::SentFiles;
 use muster_proto::task::{Dependency, InPlace};
 use serde::{Deserialize, Serialize};
 
-use super::{Ensemble, EnsembleError, EnsembleSpec, RowOption, name_arguments};
+use super::{Ensemble, EnsembleError, EnsembleSpec, RowOption};
 use crate::arguments::{ArgumentSources, Column, Group, PlaceholderText, Row};
 use crate::command_files::NamedFile;
 use crate::task_options::{TaskHosts, TaskOptions};
@@ -97,11 +97,13 @@ impl MapSpec {
         in_place: Option<InPlace>,
     ) -> EnsembleSpec {
         let mut options = self.options.clone();
+        let own_dirs = if self.has_generated_dir { &GENERATED_DIRS[..] } else { &[] };
         EnsembleSpec {
             command: self.command.clone(),
             result_paths: vec![options.output_dir.take().unwrap_or_else(|| ".".to_owned())],
             settings: options.template(hosts, in_place),
             options,
+            own_files: own_dirs.iter().map(std::path::PathBuf::from).collect(),
             row_options: self.row_options.clone(),
             map: Some(Arc::clone(self)),
             ..EnsembleSpec::default()
@@ -141,13 +143,14 @@ impl Ensemble {
     /// Fails if a value cannot be quoted, or a file has an invalid name.
     pub fn map_task(&self, position: u64) -> Result<MapTask, EnsembleError> {
         let row = self.sources.row(position).unwrap_or_else(Row::empty);
-        let (sandbox_row, mut named_files) = name_arguments(&row, self.file_finder.entries())?;
+        let (sandbox_row, mut named_files) = self.name_arguments(&row)?;
         self.command_pattern.check_values(std::iter::once(&sandbox_row).cloned())?;
         let inputs = self.inputs.iter().flat_map(|input| input.plan(&row, &sandbox_row));
         let explicit = SentFiles::from_iter(inputs.map(|input| input.name));
         let detected =
             self.command_files.iter().cloned().chain(self.find_row_files(&row, &sandbox_row));
         named_files.extend(detected.filter(|file| !explicit.covers(file.name.as_str())));
+        self.file_finder.check_sizes()?;
         let passed_files = self.row_passed_files(&row, &sandbox_row)?;
         let passed = passed_files.iter().filter_map(Dependency::input_name);
         let passed = SentFiles::from_iter(passed.map(ToString::to_string));
@@ -162,6 +165,9 @@ impl Ensemble {
         outputs.map(|(name, path)| (fill(name), fill(path))).collect()
     }
 }
+
+/// The directories below which maps put outputs that would otherwise have the same paths.
+const GENERATED_DIRS: [&str; 2] = ["muster-results", "muster-run"];
 
 /// The options whose placeholders an ensemble fills for each task.
 const FILLED_OPTIONS: [&str; 12] = [

@@ -164,6 +164,8 @@ impl Ensemble {
         self.steps =
             StepGraph::read(numbering, records, &self.predecessors(), &passed.current_dir)?;
         self.steps.supports_overlays = supports_overlays;
+        let steps = self.earlier_steps().clone();
+        self.directory.iter_mut().for_each(|directory| directory.include_results_of(&steps));
         if self.steps.has_pending_directory()
             || passed
                 .per_task
@@ -185,7 +187,9 @@ impl Ensemble {
     /// `in_place_task` is an unfinished predecessor that runs directly in the user's directory.
     fn warn_of_local_copies(&self, unrecorded_tasks: &TaskSet, in_place_task: Option<TaskId>) {
         // Warn only if tasks have uploaded inputs, because otherwise they cannot read a stale file.
-        let has_files = self.in_place().is_none() && !self.planned_inputs(0).is_empty();
+        let has_files = self.in_place().is_none()
+            && (self.seen_files().is_some_and(|files| !files.is_empty())
+                || !self.planned_inputs(0).is_empty());
         if let Some((first, _)) = unrecorded_tasks.ranges().next().filter(|_| has_files) {
             self.file_finder.warn(format!(
                 "this computer has no record of the outputs of {first}, so the local files are \
@@ -200,18 +204,8 @@ impl Ensemble {
             ));
         }
         if self.in_place().is_some() && self.steps.has_pending_directory() {
-            self.file_finder.warn("an earlier step has --output ., and in-place tasks see its files only after their download: wait for that step first, or let both steps run in place".to_owned());
+            self.file_finder.warn("an earlier step runs in sandboxes, and in-place tasks see its files only after their download: wait for that step first, or let both steps run in place".to_owned());
         }
-    }
-
-    /// Returns the sandbox paths of all passed files.
-    pub(super) fn passed_names(&self) -> BTreeSet<String> {
-        if self.dependencies.is_empty() {
-            return BTreeSet::new();
-        }
-        let passed =
-            self.first_rows().flat_map(|row| self.row_passed_files(&row, &row).unwrap_or_default());
-        passed.filter_map(|dependency| Some(dependency.input_name()?.to_string())).collect()
     }
 
     /// Indexes the indirect predecessors' outputs that belong below `current_dir` but have not been

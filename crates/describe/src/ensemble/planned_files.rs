@@ -1,18 +1,14 @@
 //! Lists the files that tasks would upload, without hashing them. Previews, warnings and change
 //! detection use this *plan*.
 
-use std::cell::OnceCell;
 use std::sync::PoisonError;
 
 use muster_history::sent_files::SentFiles;
-use muster_proto::limits::BATCH_MAX;
 
-use super::{Ensemble, escape_pattern, name_arguments};
-use crate::arguments::{CommandPattern, PlaceholderText, Row};
+use super::{Ensemble, escape_pattern};
+use crate::arguments::{CommandPattern, Row};
 use crate::command_files::{Declarations, DeclaredOutputs, NamedFile};
-use crate::notes::{RelatedFiles, SandboxNotice, TaskFacts, relative_words};
 use crate::parallel_files;
-use crate::sandbox_path::is_current_dir;
 
 /// An input's name and origin.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,79 +45,13 @@ impl Ensemble {
         inputs
     }
 
-    /// Returns the inputs and output names of all tasks, or `None` if there are more than
-    /// `count_max` tasks or files. Also returns `None` with `--in-place`, which transfers no files.
-    pub fn declared_files(&self, count_max: usize) -> Option<SentFiles> {
-        if self.in_place().is_some() || self.task_count() > count_max as u64 {
-            return None;
-        }
-        let mut files = self.inputs_of_all_tasks();
-        files.extend(self.first_rows().flat_map(|row| self.output_names(&row)));
-        (files.count() <= count_max).then_some(files)
-    }
-
-    /// Returns whether the ensemble has `--output .`.
+    /// Returns whether the ensemble returns every new or changed file.
     pub fn returns_whole_directory(&self) -> bool {
-        self.outputs.iter().any(|output| {
-            !output.name.has_placeholders()
-                && output.name.fill(&Row::empty()) == muster_proto::task::WHOLE_DIRECTORY
-        })
-    }
-
-    /// Describes which files in the current directory are uploaded. `own_files` returns the files that
-    /// the command writes itself, such as a job log.
-    pub fn sandbox_notice(
-        &self,
-        output_dir: &PlaceholderText,
-        own_files: &dyn Fn() -> Vec<String>,
-    ) -> Option<String> {
-        if self.in_place().is_some() {
-            return None;
-        }
-        let input_cache = OnceCell::new();
-        let collect_files = || {
-            let mut files = self.inputs_of_all_tasks();
-            files.extend(own_files().iter().filter(|path| !path.is_empty()));
-            files.extend(self.passed_names());
-            let positions = 0..self.task_count().min(NOTICE_OUTPUT_DIRS_MAX);
-            let output_dirs = positions.map(|position| self.fill(output_dir, position));
-            files.extend(output_dirs.filter(|dir| !is_current_dir(dir)));
-            files
-        };
-        let notice = SandboxNotice {
-            syntax: self.syntax,
-            shared: self.shared_plan().into_iter().map(|input| input.name).collect(),
-            sent: &|| input_cache.get_or_init(collect_files),
-            outputs: &|| self.declared_outputs(),
-            excluded: &self.settings.excluded_paths,
-        };
-        notice.describe()
-    }
-
-    /// Finds files next to the inputs that a program may open but that are not uploaded.
-    pub fn related_files(&self) -> RelatedFiles {
-        if self.in_place().is_some() {
-            return RelatedFiles::default();
-        }
-        let paths_of = |row: Row| {
-            let words = self.command_pattern.row_words(&row);
-            let inputs = self.row_plan(&row).into_iter().map(|input| input.source);
-            Vec::from_iter(inputs.chain(relative_words(words)))
-        };
-        let count = self.sources.len_before_selection();
-        let numbers = (1..count.min(SAMPLED_ROWS)).chain([count]);
-        let sample = Vec::from_iter(
-            numbers.filter_map(|number| self.sources.row_by_number(number)).map(paths_of),
-        );
-        let words = self.command_pattern.shared_words();
-        let inputs = self.shared_plan().into_iter().map(|input| input.source);
-        let shared = Vec::from_iter(inputs.chain(relative_words(words)));
-        let input_cache = OnceCell::new();
-        let is_declared = |path: &str| {
-            self.declared_outputs().covers(path)
-                || input_cache.get_or_init(|| self.inputs_of_all_tasks()).covers(path)
-        };
-        RelatedFiles::find(&shared, &sample, &is_declared)
+        self.returns_unnamed_files
+            || self.outputs.iter().any(|output| {
+                !output.name.has_placeholders()
+                    && output.name.fill(&Row::empty()) == muster_proto::task::WHOLE_DIRECTORY
+            })
     }
 
     /// Warms the kernel's cache by looking up the first tasks' arguments in parallel. The
@@ -170,31 +100,24 @@ impl Ensemble {
 
     /// Returns the inputs that are specific to the task for `row`.
     pub(super) fn row_plan(&self, row: &Row) -> Vec<PlannedInput> {
-        let Ok((sandbox_row, mut named_files)) = name_arguments(row, self.file_finder.entries())
-        else {
+        let options = self.inputs.iter().filter(|input| input.has_placeholders());
+        let option_inputs = options.flat_map(|input| input.plan(row, &self.renamed_row(row)));
+        option_inputs.chain(self.named_files(row).into_iter().map(PlannedInput::from)).collect()
+    }
+
+    /// Returns the files that the arguments of `row` name, directly or through placeholders.
+    pub(super) fn named_files(&self, row: &Row) -> Vec<NamedFile> {
+        let Ok((sandbox_row, mut files)) = self.name_arguments(row) else {
             return Vec::new();
         };
-        named_files.extend(self.find_row_files(row, &sandbox_row));
-        let options = self.inputs.iter().filter(|input| input.has_placeholders());
-        let option_inputs = options.flat_map(|input| input.plan(row, &sandbox_row));
-        option_inputs.chain(named_files.into_iter().map(PlannedInput::from)).collect()
+        files.extend(self.find_row_files(row, &sandbox_row));
+        files
     }
 
     /// Returns the inputs that options declare for `row`.
     fn declared_inputs(&self, row: &Row) -> SentFiles {
         let inputs = self.inputs.iter().flat_map(|input| input.plan(row, row));
         inputs.flat_map(|input| [input.name, input.source]).collect()
-    }
-
-    /// Returns the names and sources of the inputs. Covers at most `CHECKED_ROWS_MAX` tasks.
-    fn inputs_of_all_tasks(&self) -> SentFiles {
-        let mut rows = self.first_rows();
-        let batches = std::iter::repeat_with(|| Vec::from_iter(rows.by_ref().take(BATCH_MAX)))
-            .take_while(|batch| !batch.is_empty());
-        let row_inputs = batches
-            .flat_map(|batch| parallel_files::map_rows(&batch, |row| self.row_plan(row)))
-            .flatten();
-        row_inputs.chain(self.shared_plan()).flat_map(|input| [input.name, input.source]).collect()
     }
 
     pub(super) fn declared_outputs(&self) -> &DeclaredOutputs {
@@ -209,8 +132,7 @@ impl Ensemble {
     }
 
     pub(super) fn output_names(&self, row: &Row) -> Vec<String> {
-        let renamed = name_arguments(row, self.file_finder.entries());
-        let row = renamed.as_ref().map_or(row, |(row, _)| row);
+        let row = &self.renamed_row(row);
         Vec::from_iter(self.outputs.iter().map(|output| output.name.fill_with(row, escape_pattern)))
     }
 
@@ -225,39 +147,6 @@ impl From<NamedFile> for PlannedInput {
         PlannedInput { name: file.name.as_str().to_owned(), source: file.path }
     }
 }
-
-impl TaskFacts for EnsembleTask<'_> {
-    fn prefers_bash(&self) -> bool {
-        self.ensemble.prefers_bash()
-    }
-
-    fn program(&self) -> String {
-        self.ensemble.given_command_of(self.position).into_iter().next().unwrap_or_default()
-    }
-
-    fn directory(&self) -> Option<&str> {
-        self.ensemble.in_place().is_none().then_some(".")
-    }
-
-    fn outside_inputs(&self) -> Vec<String> {
-        let inputs = self.ensemble.planned_inputs(self.position).into_iter();
-        SentFiles::from_iter(inputs.map(|input| input.source)).outside().collect()
-    }
-
-    fn retain_unsent(&self, paths: &mut Vec<String>) {
-        let inputs = self.ensemble.planned_inputs(self.position).into_iter();
-        let uploads: SentFiles = inputs.flat_map(|input| [input.name, input.source]).collect();
-        paths.retain(|path| {
-            !uploads.overlaps(path) && !self.ensemble.declared_outputs().has_name(path)
-        });
-    }
-}
-
-/// Maximum number of output directories that the notice about unsent files leaves out.
-const NOTICE_OUTPUT_DIRS_MAX: u64 = 4_000;
-
-/// How many rows are searched for related files: the first rows and the last row.
-const SAMPLED_ROWS: u64 = 8;
 
 /// Maximum number of prefetched arguments. With a higher limit, the first lookups would expire from
 /// the cache before they are used.

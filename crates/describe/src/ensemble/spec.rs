@@ -37,6 +37,8 @@ pub struct EnsembleSpec {
     pub from_csv: Option<String>,
     /// The output directory, followed by any other paths to which results are written.
     pub result_paths: Vec<String>,
+    /// Other files that Muster writes, such as a job log. Tasks do not get them.
+    pub own_files: Vec<std::path::PathBuf>,
     /// Resource and time options whose values differ per task, as in `--cores {threads}`. They
     /// override `settings`.
     pub row_options: Vec<(RowOption, String)>,

@@ -246,6 +246,9 @@ impl Ensemble {
         if !self.steps.has_pending_outputs || self.in_place().is_some() {
             return directories;
         }
+        if self.directory.is_some() {
+            return BTreeSet::from([String::new()]);
+        }
         for input in self.shared_plan().into_iter().chain(self.row_plan(row)) {
             let path = normalize(&input.source);
             // Update the whole sandbox if the input is `.`. Also do so if the input is a previously

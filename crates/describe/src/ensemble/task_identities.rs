@@ -12,7 +12,7 @@ use muster_history::paths::local_path;
 use muster_proto::os_text;
 use muster_proto::task::OutputLocation;
 
-use super::{Ensemble, EnsembleSpec, escape_pattern, name_arguments};
+use super::{Ensemble, EnsembleSpec, escape_pattern};
 use crate::arguments::{PlaceholderText, Row};
 use crate::task_options::{InheritedVariables, select_variables};
 
@@ -41,7 +41,9 @@ impl TaskIdentities {
         let mut variables = select_variables(&spec.options.env, InheritedVariables::None);
         variables.sort_by(|a, b| a.0.cmp(&b.0));
         let parse = |(name, value): (String, String)| (name, ensemble.parse_placeholders(&value));
-        let has_outputs = !ensemble.outputs.is_empty() && ensemble.in_place().is_none();
+        let has_output_dir = spec.result_paths.first().is_some_and(|dir| dir != ".");
+        let has_outputs =
+            (has_output_dir || !ensemble.outputs.is_empty()) && ensemble.in_place().is_none();
         let is_generated = spec.map.as_ref().is_some_and(|map| map.has_generated_dir);
         let renamed_output_paths =
             spec.map.iter().flat_map(|map| &map.renamed_outputs).map(|(_, path)| path);
@@ -83,8 +85,7 @@ impl TaskIdentities {
             && self.result_paths.is_empty());
         // `row` holds the task's arguments as the user gave them. In `sandbox_row`, file paths are
         // replaced by their names in the sandbox: `../data/a.txt` becomes `a.txt`.
-        let row_and_files =
-            has_files.then(|| name_arguments(&row, ensemble.file_finder.entries()).ok());
+        let row_and_files = has_files.then(|| ensemble.name_arguments(&row).ok());
         let row_and_files = row_and_files.flatten();
         let sandbox_row = row_and_files.as_ref().map_or(&row, |(sandbox_row, _)| sandbox_row);
         let variables = self.variables.iter().map(|(name, value)| (name, value.fill(&row)));

@@ -24,7 +24,6 @@ use super::{Ensemble, PlannedInput};
 use crate::arguments::{CommandWord, PlaceholderText, Row};
 use crate::command_files::{CommandFiles, Declarations, LocalEntries, parts_of};
 use crate::parallel_files;
-use crate::syntax::Syntax;
 
 /// Fingerprints the inputs of a run's tasks, reading each file once.
 #[derive(Debug)]
@@ -47,7 +46,10 @@ impl Fingerprinter {
         Fingerprinter {
             directories: Directories::new(),
             start: start.clone(),
-            file_finder: CommandFiles::new(LocalEntries::of_current_dir(), Syntax::CommandLine),
+            file_finder: CommandFiles::new(
+                LocalEntries::of_current_dir(),
+                ExcludedPaths::default(),
+            ),
             cache: HashMap::new(),
         }
     }

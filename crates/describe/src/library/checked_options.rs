@@ -3,12 +3,12 @@
 
 use std::io;
 use std::path::{self, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use muster_history::paths::local_path;
 use muster_proto::task::{
-    Command, ExportedVariables, FailureLimit, FileRef, InputKind, OutputLocation, OutputNeed,
-    Template, WHOLE_DIRECTORY,
+    Command, ExportedVariables, FailureLimit, FileRef, InputFile, InputKind, OutputLocation,
+    OutputNeed, ReturnWhen, Template, WHOLE_DIRECTORY,
 };
 use muster_proto::{RelPath, os_text};
 use muster_store::glob::{ExcludedPaths, PathPattern, is_pattern};
@@ -20,8 +20,10 @@ use super::{
 use crate::ensemble::directory_files::list_current_dir;
 use crate::ensemble::generated_files::parse_piece;
 use crate::ensemble::made_inputs::find_name_conflict;
-use crate::ensemble::{split_input, strip_archive_extension};
-use crate::in_place::{DirectoryMarker, MarkerLifetime};
+use crate::ensemble::{
+    Ensemble, EnsembleError, InputFiles, Prepared, split_input, strip_archive_extension,
+};
+use crate::in_place::DirectoryMarker;
 use crate::input_pattern::{is_input_pattern, matching_paths};
 use crate::sandbox_name::sandbox_name_of;
 use crate::sandbox_path::is_current_dir;
@@ -31,10 +33,32 @@ use crate::task_options::{
 use crate::url_inputs::parse_url;
 
 /// Validated task options, and the template built from them.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct CheckedOptions {
     options: TaskOptions,
     template: Arc<Template>,
+    /// Set for the tasks of a map, whose planner has found the files that their commands name.
+    map_directory: Option<Arc<MapDirectory>>,
+}
+
+/// The entries of the user's directory that all tasks of a map see, as they were at its start.
+#[derive(Debug)]
+pub struct MapDirectory {
+    pub inputs: Prepared<Vec<InputFile>>,
+    /// Owns the archives among the inputs.
+    _archives: Mutex<InputFiles>,
+}
+
+impl MapDirectory {
+    /// Reads the directory.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read.
+    pub fn read(map: &Ensemble) -> Result<MapDirectory, EnsembleError> {
+        let mut files = InputFiles::with_hash_cache();
+        let inputs = map.directory_inputs(&mut files)?;
+        Ok(MapDirectory { inputs, _archives: Mutex::new(files) })
+    }
 }
 
 impl CheckedOptions {
@@ -67,9 +91,7 @@ impl CheckedOptions {
         // An `in_place` task runs in the user's directory. A worker verifies that it sees this
         // directory by looking for a marker on the same file system. The marker must outlive this
         // process, because tasks may still be queued when the process exits.
-        let create_marker =
-            || DirectoryMarker::create(MarkerLifetime::Queue).map(|(_, settings)| settings);
-        let in_place = options.in_place.then(create_marker).transpose()?;
+        let in_place = options.in_place.then(DirectoryMarker::create_for_queue).transpose()?;
         let mut template = options.template(TaskHosts::Others, in_place);
         if matches!(command, Command::Call(_)) {
             // A server gets only declared variables, and in place all variables.
@@ -84,7 +106,7 @@ impl CheckedOptions {
         }
         check_template(&template)?;
         let template = Arc::new(template);
-        Ok(CheckedOptions { options, template })
+        Ok(CheckedOptions { options, template, map_directory: None })
     }
 
     /// Runs the tasks' shell commands in bash instead of `sh` on workers that have bash.
@@ -98,7 +120,40 @@ impl CheckedOptions {
     #[must_use]
     pub fn limiting_failures(&self, limit: FailureLimit) -> CheckedOptions {
         let template = Template { failure_limit: Some(limit), ..Template::clone(&self.template) };
-        CheckedOptions { options: self.options.clone(), template: Arc::new(template) }
+        CheckedOptions { template: Arc::new(template), ..self.clone() }
+    }
+
+    /// Returns a copy for the tasks of a map.
+    #[must_use]
+    pub fn in_map(&self, directory: &Arc<MapDirectory>) -> CheckedOptions {
+        let inputs = directory.inputs.value.clone();
+        CheckedOptions {
+            options: self.options.clone(),
+            template: Arc::new(Template { inputs, ..Template::clone(&self.template) }),
+            map_directory: Some(Arc::clone(directory)),
+        }
+    }
+
+    pub fn map_directory(&self) -> Option<&Arc<MapDirectory>> {
+        self.map_directory.as_ref()
+    }
+
+    /// Returns whether the files that a task's command names have yet to be added to it.
+    pub fn adds_named_files(&self) -> bool {
+        self.is_sandboxed_program() && self.map_directory.is_none()
+    }
+
+    /// Returns whether `task` returns every new or changed file, because nothing names its results.
+    pub fn returns_unnamed_files(&self, task: &NewTask) -> bool {
+        let is_result =
+            |output: &NewOutput| matches!(output.when, ReturnWhen::Always | ReturnWhen::Success);
+        self.is_sandboxed_program()
+            && !self.options.names_results()
+            && !task.outputs.iter().any(is_result)
+    }
+
+    fn is_sandboxed_program(&self) -> bool {
+        !self.options.in_place && !matches!(self.template.command, Command::Call(_))
     }
 
     pub fn options(&self) -> &TaskOptions {
@@ -116,7 +171,11 @@ impl CheckedOptions {
             return use_files_in_place(task);
         }
         self.add_inputs(task)?;
-        expand_patterns(task, &ExcludedPaths::new(&self.template.excluded_paths))?;
+        let excluded = ExcludedPaths::new(&self.template.excluded_paths);
+        expand_patterns(task, &excluded)?;
+        if self.adds_named_files() {
+            task.add_named_files(&excluded)?;
+        }
         check_dependency_inputs(task)
     }
 
@@ -161,6 +220,7 @@ impl CheckedOptions {
     }
 
     fn add_outputs(&self, task: &mut NewTask) -> io::Result<()> {
+        let returns_unnamed_files = self.returns_unnamed_files(task);
         task.outputs.extend(self.options.outputs().map(|output| NewOutput {
             name: output.name.to_owned(),
             path: (output.location == OutputLocation::Master).then(|| local_path(output.name)),
@@ -168,6 +228,9 @@ impl CheckedOptions {
             when: output.when,
             location: output.location,
         }));
+        if returns_unnamed_files {
+            task.outputs.push(NewOutput::required(".".to_owned(), ".".into()));
+        }
         let dir = self.options.output_dir.as_deref();
         let dir = dir.map_or_else(PathBuf::new, local_path);
         task.outputs.retain(|output| !(self.options.in_place && is_current_dir(&output.name)));

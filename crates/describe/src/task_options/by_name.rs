@@ -77,6 +77,7 @@ impl TaskOptions {
             "checkpoint_every" => self.checkpoint_every = Some(value.time(parse_time)?),
             "allow_unchanged" => self.allow_unchanged = value.flag()?,
             "in_place" => self.in_place = value.flag()?,
+            "sandbox" => self.sandbox = value.flag()?,
             "output_dir" => self.output_dir = Some(value.text()?),
             "cores" => self.cores_milli = Some(value.cores_milli()?),
             "memory" => self.memory_bytes = value.bytes()?,

@@ -2,7 +2,7 @@
 //!
 //! Tasks are grouped by template. Tasks with a key are batched separately from the others.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -57,8 +57,17 @@ pub(super) fn has_same_template(one: &PendingTask, other: &PendingTask) -> bool 
 pub(super) fn unique_files<'a>(
     tasks: impl Iterator<Item = &'a PendingTask>,
 ) -> Vec<(Digest, PathBuf)> {
-    let files = tasks.flat_map(|task| task.files.iter().cloned());
-    files.collect::<BTreeMap<_, _>>().into_iter().collect()
+    let mut files = BTreeMap::new();
+    let mut directories = HashSet::new();
+    for task in tasks {
+        files.extend(task.files.iter().cloned());
+        if let Some(directory) = &task.map_directory
+            && directories.insert(Arc::as_ptr(directory))
+        {
+            files.extend(directory.inputs.files.iter().cloned());
+        }
+    }
+    files.into_iter().collect()
 }
 
 /// Groups tasks by template and by whether they have keys, in the order of their first tasks.

@@ -152,6 +152,10 @@ impl QueueHandle {
                 muster_proto::nodes::WAYS_TO_SPAN_NODES
             )));
         }
+        let returns_unnamed_files = options.returns_unnamed_files(&task);
+        if options.adds_named_files() {
+            super::pending_files::take_from_predecessors(&self.state, &mut task);
+        }
         options.add_files(&mut task)?;
         self.state.notes.add_submitted(number, options, &task);
         super::site_data::find_inputs(self, &mut task)?;
@@ -170,6 +174,8 @@ impl QueueHandle {
             (private_template.features, private_template.counted) = Default::default();
         }
         let mut prepared = self.prepare(number, &self.intern_template(&template), task)?;
+        prepared.map_directory = options.map_directory().cloned();
+        prepared.returns_unnamed_files = returns_unnamed_files;
         if let Err(error) =
             super::site_data::add_destinations(self, options.options(), &mut prepared)
         {
@@ -227,6 +233,8 @@ impl QueueHandle {
             template: Arc::clone(template),
             body,
             files: files.collect(),
+            map_directory: None,
+            returns_unnamed_files: false,
             buffers,
             destinations,
             note: task.note,

@@ -1,6 +1,4 @@
-//! Gives library users the same notes (warnings) that the CLI prints: files that a task wrote but
-//! did not return, and summaries of failures. Notes go to standard error, and the first kind appears
-//! only once per queue.
+//! Prints summaries of failures for library users, on standard error.
 //!
 //! Only tasks from `QueueHandle::submit_with` are covered. Work Queue applications and workflow
 //! engines submit in other ways, and report their own results. The C library never prints anything.
@@ -10,47 +8,32 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use muster_describe::library::{CheckedOptions, NewTask};
-use muster_describe::syntax::Syntax;
-use muster_proto::outcome::{Outcome, OutcomeKind};
-use muster_proto::task::{Command, WHOLE_DIRECTORY};
+use muster_proto::outcome::Outcome;
+use muster_proto::task::Command;
 use muster_proto::text::quantity::counted;
 
 use crate::receive::failure_reports::FailureReports;
-use crate::receive::notes::warn_of_discarded;
 
-/// Collects and prints the warnings for one queue.
+/// Collects and prints the failures of one queue.
 #[derive(Debug, Default)]
 pub(super) struct QueueNotes(Mutex<Notes>);
 
 #[derive(Debug, Default)]
 struct Notes {
-    syntax: Syntax,
     is_silent: bool,
-    /// The unfinished tasks, by their number in this queue.
-    open: HashMap<u64, OpenTask>,
-    /// Whether the warning about discarded files (written but not returned) has been printed.
-    has_warned_of_discarded: bool,
+    /// The NUL-separated arguments of the unfinished tasks, by their number in this queue. Function
+    /// calls are left out, because their failures are raised as exceptions.
+    open: HashMap<u64, Box<str>>,
     /// The failures since the last summary.
     failures: FailureReports,
     failure_count: u64,
     summary_count: usize,
 }
 
-#[derive(Debug)]
-struct OpenTask {
-    /// The command's arguments, separated by NUL. `None` for a function call, whose failure is
-    /// raised as an exception instead.
-    command: Option<Box<str>>,
-    returns_whole_directory: bool,
-}
-
 impl QueueNotes {
-    /// Sets the calling program's language, which determines whether warnings are printed and how
-    /// they spell options.
+    /// Sets the calling program's language, which determines whether anything is printed.
     pub fn set_program(&self, language: &str) {
-        let mut notes = self.lock();
-        notes.is_silent = language == "c";
-        notes.syntax = if language == "python" { Syntax::Python } else { Syntax::CommandLine };
+        self.lock().is_silent = language == "c";
     }
 
     /// Returns whether the library must not print.
@@ -60,30 +43,18 @@ impl QueueNotes {
 
     /// Records a task that is being submitted.
     pub fn add_submitted(&self, number: u64, options: &CheckedOptions, task: &NewTask) {
-        if self.is_silent() {
-            return;
+        if !self.is_silent() && !matches!(options.template().command, Command::Call(_)) {
+            let command = task.command.join("\0").chars().take(COMMAND_CHARS_MAX).collect();
+            self.lock().open.insert(number, command);
         }
-        let is_call = matches!(options.template().command, Command::Call(_));
-        let notes = &mut *self.lock();
-        let open_task = OpenTask {
-            command: (!is_call)
-                .then(|| task.command.join("\0").chars().take(COMMAND_CHARS_MAX).collect()),
-            returns_whole_directory: task
-                .outputs
-                .iter()
-                .any(|output| output.name == WHOLE_DIRECTORY),
-        };
-        notes.open.insert(number, open_task);
     }
 
-    /// Records the outcome of task `number`, and prints any new warnings.
+    /// Records the outcome of task `number`.
     pub fn add(&self, number: u64, outcome: &Outcome) {
         let notes = &mut *self.lock();
-        let Some(task) = notes.open.remove(&number) else {
-            return;
-        };
-        if let Some(command) =
-            task.command.as_ref().filter(|_| !outcome.is_done() && !outcome.is_cancelled())
+        if let Some(command) = notes.open.remove(&number)
+            && !outcome.is_done()
+            && !outcome.is_cancelled()
         {
             // The summary names the task by the id in `outcome`, not by `number`, because
             // `muster explain` and `muster logs` accept only that id.
@@ -96,17 +67,6 @@ impl QueueNotes {
                 arguments
             });
             notes.failure_count += 1;
-        }
-        let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
-            return;
-        };
-        if !notes.has_warned_of_discarded
-            && let Some(warning) =
-                warn_of_discarded(ran, notes.syntax, task.returns_whole_directory, &[])
-        {
-            notes.has_warned_of_discarded = true;
-            let hint = if task.command.is_none() { " in with_files()" } else { "" };
-            print_message(&format!("warning: {warning}{hint}"));
         }
     }
 

@@ -480,7 +480,7 @@ impl QueueSession<'_> {
                 // Release the inputs uploaded so far, which would otherwise leave no space for
                 // results.
                 self.client.release_files().await;
-                let with_inputs = batch.extract_if(.., |task| !task.files.is_empty());
+                let with_inputs = batch.extract_if(.., |task| task.uploads().next().is_some());
                 progress.unsent.waiting.extend(with_inputs.map(|task| (task.number, task)));
             } else if !upload_errors.is_empty() {
                 self.fail_refused(&mut batch, &upload_errors).await?;
@@ -589,15 +589,15 @@ impl QueueSession<'_> {
         batch: &mut Vec<PendingTask>,
         upload_errors: &BTreeMap<Digest, ClientError>,
     ) -> Result<(), CallError> {
-        let cause_of = |task: &PendingTask| {
-            task.files.iter().find_map(|(digest, _)| upload_errors.get(digest))
-        };
+        let cause_of =
+            |task: &PendingTask| task.uploads().find_map(|(digest, _)| upload_errors.get(digest));
         for task in std::mem::take(batch) {
             // Files with equal contents are uploaded once, so the file that changed may belong to
             // another task. Retry with this task's own paths.
             let task_error = match cause_of(&task) {
                 Some(cause) if cause.changed_path().is_some() => {
-                    send_inputs(&self.client, &task.files, &[]).await?.into_values().next()
+                    let files = Vec::from_iter(task.uploads().cloned());
+                    send_inputs(&self.client, &files, &[]).await?.into_values().next()
                 }
                 cause => cause.cloned(),
             };

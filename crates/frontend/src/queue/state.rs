@@ -18,6 +18,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use muster_describe::destinations::OutputDestination;
+use muster_describe::library::MapDirectory;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::numbering::TaskIdentity;
 use muster_proto::reason::{Explanation, Sentence};
@@ -100,6 +101,10 @@ pub struct PendingTask {
     pub body: TaskBody,
     /// The digest and local path of each file to upload.
     pub files: Vec<(Digest, PathBuf)>,
+    /// The files of the template, if the task belongs to a map.
+    pub map_directory: Option<Arc<MapDirectory>>,
+    /// Whether the last output is the whole directory, which the application has not declared.
+    pub returns_unnamed_files: bool,
     /// The digests of the files that came from in-memory buffers.
     pub buffers: Vec<Digest>,
     pub destinations: Vec<OutputDestination>,
@@ -107,6 +112,14 @@ pub struct PendingTask {
     pub note: Option<String>,
     /// See [`NewTask::key`](muster_describe::library::NewTask::key).
     pub key: Option<String>,
+}
+
+impl PendingTask {
+    /// Iterates over the files to upload, including those of the template.
+    pub(super) fn uploads(&self) -> impl Iterator<Item = &(Digest, PathBuf)> {
+        let shared = self.map_directory.iter().flat_map(|directory| &directory.inputs.files);
+        self.files.iter().chain(shared)
+    }
 }
 
 /// A task whose outcome has not arrived yet.
@@ -276,6 +289,16 @@ impl QueueState {
         number
     }
 
+    /// Returns the numbers and destinations of the tasks in a range whose outputs have yet to arrive.
+    pub(super) fn pending_outputs(
+        &self,
+        (first, last): TaskRange,
+    ) -> Vec<(u64, Vec<OutputDestination>)> {
+        let state = self.lock();
+        let open = state.tasks.range(first.0..).take_while(|(number, _)| **number <= last.0);
+        open.map(|(number, task)| (*number, task.destinations.clone())).collect()
+    }
+
     /// Tells a task's run that the task will have no outcome.
     pub fn release_from_run(&self, number: u64) {
         drop(self.take_run_task(number));
@@ -312,7 +335,7 @@ impl QueueState {
                 destinations: pending.destinations.clone(),
                 submitted_ms: wall_ms(),
                 note: pending.note.clone(),
-                has_inputs: !pending.files.is_empty(),
+                has_inputs: pending.uploads().next().is_some(),
                 ..OpenQueueTask::default()
             };
             state.tasks.insert(pending.number, open_task);

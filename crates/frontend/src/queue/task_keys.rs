@@ -78,6 +78,7 @@ impl TaskKeys {
 pub(super) fn work_key(task: &PendingTask) -> Option<WorkKey> {
     let template = &*task.template;
     let TaskBody { argv, outputs, .. } = &task.body;
+    let outputs = &outputs[..outputs.len() - usize::from(task.returns_unnamed_files)];
     let name = digest(&(&template.category, task.key.as_ref()?));
     // An in-place task inherits the application's whole environment, and so may a function call.
     // Ignore the variables that differ between login sessions, and the one that names an executor.

@@ -4,7 +4,6 @@
 use std::path::{Path, PathBuf};
 
 use muster_describe::ensemble::{Ensemble, EnsembleTask};
-use muster_describe::notes::TaskFacts;
 use muster_history::records::submitted_tasks::SubmitDescription;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
@@ -13,6 +12,7 @@ use muster_proto::outcome::Outcome;
 
 use crate::places::{PlacedFile, UnplacedResult};
 use crate::receive::download::TaskStreams;
+use crate::receive::notes::TaskFacts;
 
 /// Receives the events of a run.
 pub trait RunObserver {
@@ -89,36 +89,14 @@ impl DeliveredTask<'_> {
         }
     }
 
-    /// Returns the information about the task's files that warnings need.
-    pub fn facts(&self) -> &dyn TaskFacts {
-        match &self.row {
-            Some(row) => row,
-            None => self,
-        }
-    }
-}
-
-impl TaskFacts for DeliveredTask<'_> {
-    fn prefers_bash(&self) -> bool {
-        self.submit.is_some_and(|(_, submit)| submit.prefers_bash)
-    }
-
-    fn program(&self) -> String {
-        self.master_record.and_then(|record| record.command.first().cloned()).unwrap_or_default()
-    }
-
-    fn directory(&self) -> Option<&str> {
-        // `files` is the pair of the submit's directory and its uploaded files.
-        Some(&self.submit?.1.files.as_ref()?.0)
-    }
-
-    fn outside_inputs(&self) -> Vec<String> {
-        let files = self.submit.and_then(|(_, submit)| submit.files.as_ref());
-        files.iter().flat_map(|(_, files)| files.outside()).collect()
-    }
-
-    fn retain_unsent(&self, paths: &mut Vec<String>) {
-        let files = self.submit.and_then(|(_, submit)| submit.files.as_ref());
-        paths.retain(|path| files.is_some_and(|(_, files)| !files.overlaps(path)));
+    /// Returns what the notes about the task need to know.
+    pub fn facts(&self) -> TaskFacts {
+        self.row.as_ref().map_or_else(
+            || TaskFacts {
+                prefers_bash: self.submit.is_some_and(|(_, submit)| submit.prefers_bash),
+                program: self.master_record.and_then(|record| record.command.first().cloned()),
+            },
+            TaskFacts::of,
+        )
     }
 }

@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use muster_describe::arguments::PlaceholderText;
 use muster_describe::ensemble::{Ensemble, EnsembleSpec, TaskIdentities};
-use muster_history::dirs;
 use muster_history::records::last_submit::LastSubmit;
-use muster_history::records::run_index::RunIndex;
 use muster_history::records::run_record::RunStart;
 use muster_history::records::submitted_tasks::{RunPart, SubmitDescription};
 use muster_proto::TaskId;
@@ -85,13 +83,11 @@ impl RunPlan {
         }
         start.is_in_place = ensemble.in_place().is_some();
         (start.is_single, start.command) = (ensemble.is_single(), ensemble.command_digest());
-        // `start.master` is empty if the command starts its own local master.
-        let files = (!start.master.is_empty()).then(|| ensemble.declared_files(RECORDED_FILES_MAX));
         start.description = Some(SubmitDescription {
             category: ensemble.category().to_owned(),
             patterns: spec.output_patterns(),
             prefers_bash: ensemble.prefers_bash(),
-            files: Some(start.directory.clone()).zip(files.flatten()),
+            sees_directory: ensemble.seen_files().is_some(),
             is_foreign_retry: false,
             returns_whole_directory: ensemble.returns_whole_directory(),
         });
@@ -156,39 +152,6 @@ impl RunPlan {
         (!selection.is_empty()).then_some(last)
     }
 
-    /// Describes which files in the current directory are uploaded.
-    pub fn sandbox_notice(&self, spec: &EnsembleSpec) -> Option<String> {
-        if self.new_task_count() == 0 {
-            return None;
-        }
-        let ignored_paths = self.start.own_files.iter().chain(spec.argument_files()).cloned();
-        let ignored_paths = Vec::from_iter(ignored_paths);
-        self.ensemble.sandbox_notice(&self.output_dir, &|| {
-            [ignored_paths.clone(), self.earlier_results().unwrap_or_default()].concat()
-        })
-    }
-
-    /// Returns the result files of recent runs that had the same command or depended on it.
-    fn earlier_results(&self) -> Result<Vec<String>, CommandError> {
-        let index = RunIndex::open(&dirs::state()?);
-        let mut paths = Vec::new();
-        for record in index.records_in(&self.start.directory).rev().take(RECENT_RUNS_MAX) {
-            let mut record = record?;
-            let is_related =
-                record.start.command == self.start.command || record.start.depends_on(&self.start);
-            if is_related && record.start.tasks <= RECORDED_FILES_MAX as u64 {
-                let outcomes = record.read_ended_tasks(&|outcome| !outcome.delivered.is_empty())?;
-                paths.extend(
-                    outcomes
-                        .into_iter()
-                        .flat_map(|outcome| outcome.delivered)
-                        .map(|(path, _)| path),
-                );
-            }
-        }
-        Ok(paths)
-    }
-
     /// Returns the number of planned tasks that no master has yet.
     pub fn new_task_count(&self) -> u64 {
         self.ensemble.task_count() - self.adoption.to_adopt.len() as u64
@@ -206,9 +169,3 @@ pub fn table_digest(ensemble: &Ensemble) -> u64 {
     hasher.finalize_xof().fill(&mut digest);
     u64::from_le_bytes(digest)
 }
-
-/// Maximum number of inputs and outputs recorded per submit. `muster wait` uses them to report
-/// files that were not uploaded.
-const RECORDED_FILES_MAX: usize = 4_000;
-/// Maximum number of records that are read for the notice about files that are not uploaded.
-const RECENT_RUNS_MAX: usize = 20;

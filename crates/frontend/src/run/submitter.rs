@@ -83,8 +83,8 @@ impl Submitter {
         plan.start.tasks = plan.ensemble.unsubmitted_count() + unrecorded;
         let (run, record) = open_record(&mut plan, policy)?;
         let RunPlan { ensemble, start, output_dir, identities, .. } = plan;
-        let recorder =
-            run.map(|run| PlanRecorder::new(run, &start, identities, output_dir.clone()));
+        let recorder = run
+            .map(|run| PlanRecorder::new(run, &start, &ensemble, identities, output_dir.clone()));
         options.recorder = recorder.transpose()?.map(|recorder| Arc::new(Mutex::new(recorder)));
         let mut index = None;
         let mut last = None;

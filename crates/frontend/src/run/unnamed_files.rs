@@ -1,5 +1,5 @@
-//! Finds changes to *unnamed* files: files that `--in-place` tasks may read from the user's
-//! directory although their command does not mention them.
+//! Finds changes to *unnamed* files: files that tasks may read from the user's directory
+//! although their command does not mention them.
 //!
 //! For example, a program opens `config.ini` by itself. The user edits that file and resumes the
 //! command. The resume keeps the tasks that have succeeded, because unnamed files never cause a
@@ -51,13 +51,12 @@ impl UnnamedChanges {
         kept: &KeptCounts,
     ) -> Result<UnnamedChanges, CommandError> {
         let mut changes = UnnamedChanges::default();
-        if plan.start.is_in_place && !kept.is_empty() {
+        if (plan.start.is_in_place || plan.start.sees_directory()) && !kept.is_empty() {
             let state = dirs::state()?;
             let mut search = Search::new(plan, earlier, command_runs);
             for (&(run, read_at), kept_count) in kept {
                 let part = RunPart { run: earlier.runs[run].number, read_at };
-                let [changed_after, changed_during] =
-                    search.compare(&state, &earlier.runs[run], part)?;
+                let [changed_after, changed_during] = search.compare(&state, run, part)?;
                 changes.older_tasks += if changed_after.is_empty() { 0 } else { *kept_count };
                 changes.since_run.extend(changed_after);
                 changes
@@ -182,10 +181,22 @@ impl<'a> Search<'a> {
     fn compare(
         &mut self,
         state: &Path,
-        run: &RecordedRun,
+        run_index: usize,
         part: RunPart,
     ) -> Result<[Vec<String>; 2], FileError> {
-        let Some(snapshot) = snapshots::read_start(state, part)? else {
+        let run = &self.earlier.runs[run_index];
+        let snapshot = snapshots::read_start(state, part)?;
+        if !run.start.is_in_place {
+            // Sandboxed tasks have seen the files of the snapshot, whenever they ran.
+            let mut seen = snapshot.unwrap_or_default().files;
+            seen.retain(|path, stamp| {
+                ![*stamp, MISSING].contains(&snapshots::stamp_at(&run.start.locate(path)))
+                    && !self.named.contains(path)
+                    && self.earlier.writes_to(path).iter().all(|write| write.run < run_index)
+            });
+            return Ok([seen.into_keys().collect(), Vec::new()]);
+        }
+        let Some(snapshot) = snapshot else {
             return Ok([self.find_newer_files(run), Vec::new()]);
         };
         // A command records a run's changes after its last result. If they are missing, another

@@ -51,13 +51,12 @@ impl PlanRecorder {
     pub fn new(
         part: RunPart,
         start: &RunStart,
+        ensemble: &Ensemble,
         identities: TaskIdentities,
         output_dir: PlaceholderText,
     ) -> Result<PlanRecorder, CommandError> {
         let state = dirs::state()?;
-        if start.is_in_place {
-            snapshots::write_start(&state, part, start)?;
-        }
+        snapshots::write_start(&state, part, start, ensemble.seen_files())?;
         // `read_at` is set only for a retry.
         let record = part.read_at.map(|_| RunRecord::open(&state, part.run)).transpose()?;
         let mut originals = HashMap::new();

@@ -177,6 +177,11 @@ impl RunStart {
         relative_path.map_or_else(|| path.clone(), str::to_owned)
     }
 
+    /// Returns whether the tasks see the user's directory in their sandboxes.
+    pub fn sees_directory(&self) -> bool {
+        self.description.as_ref().is_some_and(|description| description.sees_directory)
+    }
+
     /// Returns whether the run is a call of `muster.map`.
     pub fn is_map(&self) -> bool {
         self.words.first().is_some_and(|command| command == "map")
@@ -187,16 +192,18 @@ impl RunStart {
     /// A `muster.map` call is translated to `muster run` arguments, such as `--on=p -- 'gzip {}'`.
     /// Only the options that say where the tasks run are included. [`RunEntry::Map`] has the rest.
     pub fn arguments(&self) -> Vec<String> {
+        let has_named_files_only = !self.is_in_place && !self.sees_directory();
         if !self.is_map() {
-            return self.words.iter().skip(1).cloned().collect();
+            // The record decides what the tasks see, because the default depends on the release.
+            let sandbox = has_named_files_only.then(|| "--sandbox".to_owned());
+            return sandbox.into_iter().chain(self.words.iter().skip(1).cloned()).collect();
         }
         let option = if self.master.contains(':') { "--master" } else { "--on" };
         let master = (!self.master.is_empty()).then(|| format!("{option}={}", self.master));
-        let in_place = self.is_in_place.then(|| "--in-place".to_owned());
+        let place = if self.is_in_place { "--in-place" } else { "--sandbox" };
         master
             .into_iter()
-            .chain(in_place)
-            .chain(["--".to_owned()])
+            .chain([place, "--"].map(str::to_owned))
             .chain(self.words[1..].iter().cloned())
             .collect()
     }

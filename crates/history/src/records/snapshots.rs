@@ -1,4 +1,4 @@
-//! Snapshots of the user's directory, in which the tasks of an `--in-place` run work directly.
+//! Snapshots of the user's directory, for runs whose tasks work in it or see a copy of it.
 //!
 //! Muster cannot see which files such a task opens. When the user resumes the run, Muster can at
 //! least list the files that have changed. For this, it takes a snapshot when the run starts, and
@@ -54,10 +54,22 @@ enum SnapshotLine {
     Reported(Vec<String>),
 }
 
-/// Records the directory of a run that is about to submit its tasks.
-pub fn write_start(state_dir: &Path, part: RunPart, start: &RunStart) -> Result<(), FileError> {
-    let files = list(start).into_iter().map(|(path, metadata)| (path, stamp(&metadata)));
-    append(state_dir, part, SnapshotLine::Start(files.collect()))
+/// Records the directory of a run that is about to submit its tasks. `seen` has the files that
+/// sandboxed tasks get. In-place tasks see all files.
+pub fn write_start(
+    state_dir: &Path,
+    part: RunPart,
+    start: &RunStart,
+    seen: Option<&Listing>,
+) -> Result<(), FileError> {
+    let files = match seen {
+        Some(files) => files.clone(),
+        None if start.is_in_place => {
+            list(start).into_iter().map(|(path, metadata)| (path, stamp(&metadata))).collect()
+        }
+        None => return Ok(()),
+    };
+    append(state_dir, part, SnapshotLine::Start(files))
 }
 
 /// Records that the changes to `paths` have been reported to the user.
@@ -65,7 +77,7 @@ pub fn mark_reported(state_dir: &Path, part: RunPart, paths: Vec<String>) -> Res
     append(state_dir, part, SnapshotLine::Reported(paths))
 }
 
-/// Reads the snapshot of a run. Sandboxed runs and runs of earlier releases have none.
+/// Reads the snapshot of a run. There is none if the tasks got only named files.
 pub fn read_start(state_dir: &Path, part: RunPart) -> Result<Option<Snapshot>, FileError> {
     let mut snapshot = None;
     lines::read(&path_of(state_dir, part.run), 0, &mut |_,

@@ -33,7 +33,6 @@ use crate::records::last_submit::LastSubmit;
 use crate::records::last_wait::LastWaits;
 use crate::records::legacy;
 use crate::records::run_record::RECORDS_DIR;
-use crate::sent_files::SentFiles;
 use crate::{dirs, lines};
 
 pub use history::{SubmitHistory, UnreportedLosses};
@@ -102,10 +101,9 @@ pub struct SubmitDescription {
     /// Whether the tasks are shell commands for the default shell.
     #[serde(default)]
     pub prefers_bash: bool,
-    /// The submit's directory, with the inputs and outputs of all tasks; `None` if there are too
-    /// many.
+    /// Whether the tasks see the user's directory in their sandboxes.
     #[serde(default)]
-    pub files: Option<(String, SentFiles)>,
+    pub sees_directory: bool,
     /// Whether the submit retries tasks that this computer did not submit.
     #[serde(default)]
     pub is_foreign_retry: bool,

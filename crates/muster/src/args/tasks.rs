@@ -8,7 +8,6 @@ use clap::Args;
 use muster_describe::arguments::{ColumnSeparator, HeaderPlace, Shell, TableOptions};
 use muster_describe::ensemble::{ArgumentOptions, EnsembleSpec, RowOption};
 use muster_describe::in_place::{DirectoryMarker, MarkerLifetime};
-use muster_describe::sandbox_path::is_current_dir;
 use muster_describe::task_options::host_list::ExcludedNames;
 use muster_describe::task_options::values::{
     GpuAmount, SPECULATE_DEFAULT, parse_algorithm, parse_allocation, parse_gpus, parse_grace,
@@ -45,11 +44,9 @@ pub struct TaskArgs {
     /// including `sh -c '... {} ...'`, Muster quotes each argument for you; use {=uq=} to insert it
     /// unquoted.
     ///
-    /// Existing files named in the command or its arguments are uploaded automatically. A relative
-    /// path stays the same in the task's directory. If an argument is an absolute path or contains
-    /// `..`, the file is placed under its base name, and {} expands to that name. Absolute paths in
-    /// the command itself are left unchanged. Directories and wildcard matches in a shell command
-    /// are also uploaded, up to 256 MiB. With --in-place, nothing needs to be uploaded.
+    /// Without file options, a task computes what the command computes when you type it. A local
+    /// run works in the current directory. In a project, a task gets a copy of the directory, and
+    /// returns every new or changed file.
     ///
     /// A command given as one quoted string, for example 'gzip -k {}', is run by bash.
     #[arg(trailing_var_arg = true, required = true, value_name = "COMMAND", value_parser = os_text_parser())]
@@ -106,11 +103,11 @@ pub struct TaskArgs {
         help_heading = "Sources of arguments"
     )]
     arguments_per_task: Option<u16>,
-    /// Upload this file or directory, optionally under another name. A quoted pattern such as
-    /// 'nt.*' matches several files, and . uploads the current directory
+    /// Upload this file or directory, optionally under another name; implies --sandbox. A quoted
+    /// pattern such as 'nt.*' matches several files, and . uploads all of the current directory
     #[arg(long = "input", value_name = "PATH[=NAME]", value_parser = os_text_parser(), help_heading = "Files")]
     inputs: Vec<String>,
-    /// Exclude matching paths from input directories and from `--output .`; may be repeated
+    /// Exclude matching paths from the directories that are uploaded and downloaded; may be repeated
     ///
     /// A pattern without a slash, such as .git or '*.tmp', matches at any depth. A pattern with a
     /// slash, such as ./data or data/raw, is relative to the current directory. A file or directory
@@ -140,8 +137,8 @@ pub struct TaskArgs {
         help_heading = "Files"
     )]
     piece: Vec<String>,
-    /// Download this file or directory after the task has written it. * ? [] are wildcards, **
-    /// matches any directories, and . means every new or changed file
+    /// Download only this file or directory. * ? [] are wildcards, ** matches any directories, and
+    /// . means every new or changed file [default: .]
     #[arg(long = "output", value_name = "NAME", value_parser = os_text_parser(), help_heading = "Files")]
     outputs: Vec<String>,
     /// Download this output file only if the task succeeds
@@ -173,7 +170,7 @@ pub struct TaskArgs {
     #[arg(long, help_heading = "Files")]
     allow_unchanged: bool,
     /// Run the tasks in the current directory, like xargs and make, without uploading or
-    /// downloading files
+    /// downloading files [default: in a local run without file options]
     ///
     /// The tasks inherit this shell's environment, umask and resource limits. In a running
     /// federation, they run only on workers that belong to the same user and can access this
@@ -183,7 +180,11 @@ pub struct TaskArgs {
         conflicts_with_all = TaskOptions::conflicts_of("in_place"),
         help_heading = "Files"
     )]
-    pub in_place: bool,
+    in_place: bool,
+    /// Give each task only the files that its command names or --input declares, instead of the
+    /// current directory
+    #[arg(long, overrides_with = "sandbox", help_heading = "Files")]
+    sandbox: bool,
     /// CPU cores per task; use a placeholder such as {cores} to take the value from a table column
     #[arg(long, default_value = "1", value_parser = RowValue::parser(parse_cores), help_heading = "Resources")]
     cores: RowValue<u32>,
@@ -344,7 +345,7 @@ impl TaskArgs {
     /// Returns the ensemble that the options describe. With `--in-place`, `in_place` names the
     /// directory in which the tasks run.
     pub fn spec(&self, hosts: TaskHosts, in_place: Option<InPlace>) -> EnsembleSpec {
-        let options = self.options();
+        let options = TaskOptions { in_place: in_place.is_some(), ..self.options() };
         EnsembleSpec {
             command: self.command.clone(),
             array: self.array.as_deref().map(|text| split_limit(text).0.to_owned()),
@@ -353,6 +354,7 @@ impl TaskArgs {
             settings: options.template(hosts, in_place),
             options,
             result_paths: Vec::new(),
+            own_files: Vec::new(),
             row_options: self.row_options(),
             // Unrelated to `--verbatim`: this field turns off `:::` and placeholders.
             is_verbatim: false,
@@ -388,9 +390,10 @@ impl TaskArgs {
         texts.into_iter().filter_map(keep_if_set).collect()
     }
 
-    /// Returns whether the whole current directory is uploaded (`--input .`).
-    pub fn sends_whole_directory(&self) -> bool {
-        self.inputs.iter().any(|path| is_current_dir(path))
+    /// Returns whether the tasks of a local run work in the current directory. `needs_sandbox` says
+    /// whether one of the command's other options needs a sandbox.
+    pub fn runs_locally_in_place(&self, needs_sandbox: bool) -> bool {
+        self.in_place || !(needs_sandbox || self.options().needs_sandbox())
     }
 
     fn options(&self) -> TaskOptions {
@@ -410,6 +413,7 @@ impl TaskArgs {
             checkpoint_every: self.checkpoint_every,
             allow_unchanged: self.allow_unchanged,
             in_place: self.in_place,
+            sandbox: self.sandbox,
             // On the command line, `--output-dir` belongs to `ReceiveArgs` and may have
             // placeholders.
             output_dir: None,
@@ -499,7 +503,7 @@ mod tests {
              output-on-failure=j output-at-site=k output-to=m=nd:r/m checkpoint=l checkpoint-every=1h allow-unchanged cores=0.5 memory=4096 \
              disk=2GB gpus=1 allocation=min-waste time-limit=1:30 grace=0 jobs=50% delay=1h30m \
              feature=m keep-failed=2-12 priority=-1 retries=2 category=n speculate algorithm=time \
-             side-effects prefer=o exclude=p[1-2] exclude=q env=P* env-all shell=zsh",
+             side-effects prefer=o exclude=p[1-2] exclude=q sandbox env=P* env-all shell=zsh",
             "cores=1 in-place fast-abort=1.5 gpus=0.25 nodes=2 resource=a=2 resource=b",
         ];
         for line in lines {

@@ -8,13 +8,11 @@ use std::path::PathBuf;
 use clap::Args;
 use muster_describe::ensemble::EnsembleSpec;
 use muster_describe::in_place::{DirectoryMarker, MarkerLifetime};
-use muster_describe::syntax::Syntax;
 use muster_describe::task_options::values::{GpuAmount, parse_gpus};
 use muster_describe::task_options::{
     InheritedVariables, TaskOptions, exported_variables, select_variables,
 };
 use muster_frontend::places::ResultPlaces;
-use muster_frontend::receive::notes::RunNotes;
 use muster_frontend::run::{Arrival, Run, RunPlan, RunPolicy};
 use muster_frontend::scratch::{Cleanup, Scratch, command_scratch};
 use muster_frontend::{Client, ClientError, MasterUse};
@@ -105,8 +103,10 @@ impl ExecArgs {
         // worker check that it sees the same file system.
         let marker = if self.sandbox {
             None
-        } else {
+        } else if self.is_remote() {
             Some(DirectoryMarker::create(MarkerLifetime::Command).map_err(NoMarker)?)
+        } else {
+            Some(DirectoryMarker::create_for_this_host(MarkerLifetime::Command).map_err(NoMarker)?)
         };
         let (_marker, in_place) = marker.unzip();
         let runtime = runtime()?;
@@ -124,6 +124,7 @@ impl ExecArgs {
                 command: self.command.clone(),
                 is_verbatim: true,
                 options: TaskOptions {
+                    sandbox: self.sandbox,
                     input: self.inputs.clone(),
                     output: self.outputs.clone(),
                     ..TaskOptions::default()
@@ -216,7 +217,6 @@ async fn run_task(
     .await?;
     let mut printer = RunPrinter::new(PrintStyle::Exec, StreamFormat::Plain, client.durability());
     printer.expect(&plan);
-    printer.notes = RunNotes::new(Syntax::CommandLine, plan.ensemble.related_files());
     run.submit(plan, &mut printer).await?;
     run.complete_submit(&mut printer).await?;
     let mut is_interrupted = false;

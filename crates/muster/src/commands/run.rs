@@ -17,9 +17,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use muster_describe::ensemble::EnsembleSpec;
-use muster_describe::in_place::MarkerLifetime;
-use muster_describe::syntax::Syntax;
-use muster_frontend::receive::notes::RunNotes;
+use muster_describe::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_frontend::receive::overlaps::report_overlaps;
 use muster_frontend::run::left_results::note_job_log;
 use muster_frontend::run::{ResumeNotes, Run, RunPlan, RunPolicy, table_digest};
@@ -38,7 +36,7 @@ use crate::args::failure_limit::{
 };
 use crate::args::values::{os_text_parser, parse_span};
 use crate::args::{
-    AfterArgs, BadSelector, CatalogAddressArgs, EventSource, LAST_RUN, MasterAddressArgs,
+    AfterArgs, BadSelector, CatalogAddressArgs, EventSource, LAST_RUN, MasterAddressArgs, NoMarker,
     PlanningArgs, ReceiveArgs, Replay, SubmitArgs, TaskArgs, TaskHosts, read_history,
     refuse_late_option, refuse_unread_input,
 };
@@ -136,10 +134,7 @@ pub struct RunArgs {
 
 /// Plans the tasks and runs them. When resuming an earlier run, it skips the kept tasks.
 pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
-    // With `--in-place`, tasks run in this directory, which workers recognise by a marker file.
-    // Unless the master is embedded, tasks can run after this command exits, so the marker stays.
-    let lifetime = if args.is_embedded() { MarkerLifetime::Command } else { MarkerLifetime::Queue };
-    let (_marker, in_place) = args.tasks.mark_directory(lifetime)?.unzip();
+    let (_marker, in_place) = args.mark_directory()?.unzip();
     let spec = args.spec(in_place)?;
     let planning = &args.planning;
     let master = args.running_master();
@@ -187,11 +182,6 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
             report_nothing_to_run(&kept_tasks);
         }
         return Ok(report_kept(&kept_tasks, ExitCode::Success));
-    }
-    if !args.quiet
-        && let Some(notice) = plan.sandbox_notice(&spec)
-    {
-        print_note(&notice);
     }
     if args.shuf {
         plan.ensemble_mut().shuffle();
@@ -264,7 +254,7 @@ async fn execute(
     });
     // Report overlaps: two attempts at one `--in-place` task wrote to the directory at once.
     if let Some(code @ (ExitCode::Success | ExitCode::Failed)) = exit
-        && args.tasks.in_place
+        && start.is_in_place
     {
         exit = Some(
             report_overlaps(client, code, |task| run.received().contains(task), print_note).await,
@@ -311,6 +301,23 @@ impl From<RunArgs> for SubmitArgs {
 }
 
 impl RunArgs {
+    /// Creates the marker by which workers recognise this directory, if the tasks run in it.
+    fn mark_directory(&self) -> Result<Option<(DirectoryMarker, InPlace)>, NoMarker> {
+        if !self.is_embedded() {
+            // Tasks can run after this command exits, so the marker stays.
+            return self.tasks.mark_directory(MarkerLifetime::Queue);
+        }
+        let needs_sandbox = self.output_dir != "." || self.sites > 1;
+        if !self.tasks.runs_locally_in_place(needs_sandbox) {
+            return Ok(None);
+        }
+        let marker = match self.allocation() {
+            Some(_) => DirectoryMarker::create(MarkerLifetime::Command),
+            None => DirectoryMarker::create_for_this_host(MarkerLifetime::Command),
+        };
+        marker.map(Some).map_err(NoMarker)
+    }
+
     fn spec(&self, in_place: Option<InPlace>) -> Result<EnsembleSpec, CommandError> {
         let hosts = if self.on.is_some() || self.master.is_some() {
             TaskHosts::Others
@@ -326,6 +333,8 @@ impl RunArgs {
         // These directories may contain placeholders, which are filled in for each task.
         spec.result_paths =
             Vec::from_iter([&self.output_dir].into_iter().chain(&self.results).cloned());
+        spec.own_files.extend(self.joblog.iter().chain(&self.report).cloned());
+        spec.own_files.extend(self.results.iter().map(|dir| local_path(dir)));
         self.planning.override_options(&mut spec);
         Ok(spec)
     }
@@ -409,7 +418,6 @@ impl RunArgs {
         };
         let mut printer = RunPrinter::new(PrintStyle::Run, format, client.durability());
         printer.expect(plan);
-        printer.notes = RunNotes::new(Syntax::CommandLine, plan.ensemble.related_files());
         if self.keep_order {
             printer.streams = Streams::in_order(scratch.path());
         }

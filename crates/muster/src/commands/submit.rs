@@ -3,7 +3,6 @@
 use std::io::{self, Write};
 
 use muster_describe::in_place::MarkerLifetime;
-use muster_describe::syntax::Syntax;
 use muster_frontend::Client;
 use muster_frontend::run::{LoggedEnds, RunPlan};
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -16,8 +15,8 @@ use crate::args::failure_limit::HaltCondition;
 use crate::args::{RECONNECT_TIMEOUT, format_ranges, refuse_late_option, refuse_unread_input};
 use crate::error::EarlierMaster;
 use crate::output::{
-    hint_at_expanded_input, print_note, print_warnings, report_kept, report_nothing_to_run,
-    stdout_error, warn_of_excluded,
+    hint_at_expanded_input, print_warnings, report_kept, report_nothing_to_run, stdout_error,
+    warn_of_excluded,
 };
 use crate::receive::{People, WaitSelection, Waiter};
 use crate::runtime::runtime;
@@ -61,16 +60,7 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     }
     if were_tasks_requested && plan.ensemble.task_count() == 0 {
         report_nothing_to_run(&kept_tasks);
-    } else if were_tasks_requested
-        && !args.receive.json
-        && !args.quiet
-        && let Some(notice) = plan.sandbox_notice(&spec)
-    {
-        print_note(&notice);
     }
-    // Prepare two warnings before `send` consumes the plan: about files next to the inputs that are
-    // not uploaded, and about an `--input` pattern that the shell has expanded.
-    let related_files = (plan.ensemble.task_count() > 0).then(|| plan.ensemble.related_files());
     let hint = hint_at_expanded_input(&spec, &plan.ensemble);
     let runtime = runtime()?;
     let exit = runtime.block_on(async {
@@ -82,7 +72,6 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     runtime.shutdown_background();
     let exit = exit?;
     let has_failed = args.wait && exit == ExitCode::Failed;
-    print_warnings(related_files.unwrap_or_default().describe(Syntax::CommandLine, has_failed));
     print_warnings(hint.filter(|_| has_failed));
     Ok(report_kept(&kept_tasks, exit))
 }

@@ -5,11 +5,11 @@ use std::io::{self, Write};
 
 use muster_describe::arguments::PlaceholderText;
 use muster_describe::ensemble::{Ensemble, EnsembleSpec, InputFiles};
-use muster_describe::syntax::Syntax;
 use muster_history::paths::local_path;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::os_text;
 use muster_proto::task::{OutputLocation, ReturnWhen};
+use muster_proto::text::quantity::counted;
 use muster_report::escape::escape_control;
 
 use crate::output::{print_warnings, shell_quote, stdout_error};
@@ -26,14 +26,13 @@ pub fn dry_run(
     mut input_files: InputFiles,
     files: Option<(&EnsembleSpec, &PlaceholderText)>,
 ) -> Result<ExitCode, CommandError> {
-    // The template holds what all tasks share, including their common inputs.
-    let template = ensemble.template(&mut input_files)?;
+    ensemble.template(&mut input_files)?;
     let mut stdout = io::stdout().lock();
     for row in 0..ensemble.task_count() {
-        let prepared = ensemble.tasks(&mut input_files, row..row + 1)?;
-        let task_inputs = prepared.value.iter().flat_map(|task| task.inputs.iter());
-        let inputs = template.value.inputs.iter().chain(task_inputs);
-        let inputs: Vec<String> = inputs.map(|input| input.name.to_string()).collect();
+        ensemble.tasks(&mut input_files, row..row + 1)?;
+        let inputs = ensemble.planned_inputs(row).into_iter().map(|input| input.name);
+        let directory = ensemble.seen_files().filter(|files| !files.is_empty());
+        let inputs = Vec::from_iter(directory.map(|_| ".".to_owned()).into_iter().chain(inputs));
         let mut text = shell_quote(&ensemble.shown_command_of(row));
         let resource_options = ensemble.request_words(row);
         if !resource_options.is_empty() {
@@ -51,7 +50,6 @@ pub fn dry_run(
         }
     }
     print_warnings(ensemble.take_warnings());
-    print_warnings(ensemble.related_files().describe(Syntax::CommandLine, false));
     Ok(ExitCode::Success)
 }
 
@@ -67,6 +65,13 @@ fn describe_files(
     }
     let printable = |text: &str| escape_control(&os_text::display(text));
     let mut text = String::new();
+    if let Some(files) = ensemble.seen_files().filter(|files| !files.is_empty()) {
+        let _ = write!(
+            text,
+            "\n  # sent: {} of this directory",
+            counted(files.len() as u64, "unnamed file")
+        );
+    }
     for input in ensemble.planned_inputs(row) {
         let slash = if local_path(&input.source).is_dir() { "/" } else { "" };
         let source = input.source.trim_start_matches("./").trim_end_matches('/');
@@ -103,8 +108,8 @@ fn describe_files(
             }
         };
     }
-    if spec.options.outputs().next().is_none() {
-        text += "\n  # returned: no file; name the results with --output";
+    if !spec.options.names_results() {
+        text += "\n  # returned: every new or changed file";
     }
     text
 }

@@ -8,15 +8,13 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Write as _};
 
 use muster_describe::ensemble::{Ensemble, EnsembleTask};
-use muster_describe::syntax::Syntax;
 use muster_frontend::receive::download::TaskStreams;
-use muster_frontend::receive::notes::{RunNotes, UnmatchedPatterns, warn_of_discarded};
+use muster_frontend::receive::notes::{RunNotes, UnmatchedPatterns};
 use muster_frontend::run::{DeliveredTask, RunEvent, RunObserver, RunPlan, RunReport};
 use muster_frontend::{StreamContents, to_ranges};
-use muster_history::records::submitted_tasks::SubmitDescription;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::outcome::{OutcomeKind, RunResult};
+use muster_proto::outcome::OutcomeKind;
 use muster_proto::task_set::{TaskSet, describe_tasks};
 use muster_proto::wire::KnownState;
 use muster_report::escape::escape_control;
@@ -79,12 +77,6 @@ pub struct RunPrinter {
     unmatched_patterns: BTreeMap<Option<TaskId>, UnmatchedPatterns>,
     /// The unsuccessful tasks that were not counted, because they are `superseded`.
     uncounted: TaskSet,
-    /// The description of this command's own submit.
-    own_submit: Option<SubmitDescription>,
-    /// Whether each one-time warning was printed. The first is about files that a task wrote but
-    /// did not declare as outputs. The second is about a worker environment that differs from the
-    /// user's.
-    has_warned: [bool; 1],
     /// The last byte that was printed since the last flush.
     last_byte: Option<u8>,
 }
@@ -106,8 +98,6 @@ impl RunPrinter {
             superseded: TaskSet::default(),
             unsuccessful: BTreeMap::new(),
             uncounted: TaskSet::default(),
-            own_submit: None,
-            has_warned: [false; 1],
             has_error: false,
             last_byte: None,
             tally,
@@ -119,7 +109,6 @@ impl RunPrinter {
 
     /// Tells the printer how many tasks and which output patterns to expect.
     pub fn expect(&mut self, plan: &RunPlan) {
-        self.own_submit.clone_from(&plan.start.description);
         self.tally.total = plan.ensemble.task_count();
         self.unmatched_patterns.extend(
             plan.start
@@ -283,37 +272,13 @@ impl RunPrinter {
                 .or_insert_with(|| UnmatchedPatterns::new(&submit.patterns))
                 .add(ran, &output.packed_entries);
         }
-        // `exec` collects no notes if the task ran with `--in-place` or its files are unknown.
-        if self.style == PrintStyle::Exec && task.facts().directory().is_none() {
+        if self.style == PrintStyle::Exec {
             return false;
         }
-        self.warn_at_once(task, ran);
-        self.notes.add_logs(ran, || task.output_dir.to_owned(), task.facts());
         let missing = self.notes.add(ran, &output.stderr, task.facts());
         missing
             .inspect(|missing| self.notes.add_affected_task(missing, outcome.task))
             .is_some_and(|missing| missing.is_whole_failure)
-    }
-
-    /// Warns immediately about problems that will affect all later tasks, so that the user can stop
-    /// the run.
-    fn warn_at_once(&mut self, task: &DeliveredTask<'_>, ran: &RunResult) {
-        let submit = task.submit.map(|(_, submit)| submit).or(self.own_submit.as_ref());
-        let row = task.row.as_ref().filter(|row| row.ensemble.task_count() > 1);
-        let warnings = [warn_of_discarded(
-            ran,
-            Syntax::CommandLine,
-            submit.is_some_and(|submit| submit.returns_whole_directory),
-            &row.map(|row| row.ensemble.arguments_of(row.position)).unwrap_or_default(),
-        )];
-        for (warning, has_warned) in warnings.into_iter().zip(&mut self.has_warned) {
-            if warning.is_some() && !std::mem::replace(has_warned, true) {
-                self.progress.clear();
-                let mut lines = warning.iter().flat_map(|text| text.lines());
-                print_warnings(lines.next().map(str::to_owned));
-                lines.for_each(|line| eprintln!("{line}"));
-            }
-        }
     }
 
     fn format_streams(

@@ -29,6 +29,17 @@ pub struct Overlay {
 }
 
 impl Overlay {
+    /// Returns the overlay that moves all outputs of `producer` to the directory `target`, which is
+    /// empty for the task's own directory. Returns `None` if `target` is not a valid path.
+    pub fn of_all_outputs(producer: TaskId, target: &str, step: u32) -> Option<Overlay> {
+        Some(Overlay {
+            output: RelPath::new(HERE).ok()?,
+            staging: RelPath::new(&format!(".muster-step-{}", producer.0)).ok()?,
+            target: RelPath::new(if target.is_empty() { HERE } else { target }).ok()?,
+            step,
+        })
+    }
+
     /// Returns the name in the staging directory for an output, if the overlay includes it.
     pub fn staged_name(&self, output: &RelPath) -> Option<RelPath> {
         if self.output.as_str() == HERE {

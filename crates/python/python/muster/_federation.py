@@ -67,4 +67,5 @@ class Federation(Queue):
             raise
         federation._begin(core, kept is not None)
         federation._local = True
+        federation._maps_in_place = sites <= 1
         return federation

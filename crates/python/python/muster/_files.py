@@ -20,6 +20,7 @@ class Maker:
     id: int | None
     result: Result | None
     outputs: dict[str, str | None]
+    _depth: int
 
 
 class TaskOutput(NamedTuple):
@@ -50,8 +51,8 @@ Source = Union[str, bytes, TaskOutput]
 Outputs = Union[str, Sequence[str], Mapping[str, Optional[PathLike]]]
 
 #: A dependency: the predecessor's number, whether that number is the master's id, the option that
-#: declared the dependency, and the file's names as an output and as an input.
-Awaited = Tuple[int, bool, str, Tuple[str, str]]
+#: declared the dependency, and the file's names as an output and as an input, and the predecessor's depth.
+Awaited = Tuple[int, bool, str, Tuple[str, str], int]
 #: A value of ``input_from``: a task, the name of its output, and optionally a new name.
 MadeInput = Union[TaskOutput, Tuple[Maker, str], Tuple[Maker, str, str]]
 
@@ -169,6 +170,22 @@ def from_predecessors(pairs: list[tuple[Source, str]], after: Iterable[Task]) ->
     return [(coming.get(paths[source], source) if isinstance(source, str) else source, name) for source, name in pairs]
 
 
+def overlaid(producers: Iterable[Task], awaited: list[Awaited]) -> list[tuple[str | bytes, str, str]]:
+    """Adds the outputs of ``producers`` to a copy of the directory that was made before they ended.
+    Returns the outputs that have arrived since, and adds the others to ``awaited``.
+    """
+    files: dict[str, tuple[str | bytes, str, str]] = {}
+    for task in producers:
+        directory = os.path.relpath(task.output_dir or ".")
+        if task.result is None and directory.split("/")[0] != "..":
+            awaited.append(dependency(task, "overlay", ("", "" if directory == "." else directory)))
+        for path in task.result.outputs.values() if task.result is not None else ():
+            name = os.path.relpath(path)
+            if not name.startswith("../"):
+                files[name] = (name, name, "named")
+    return list(files.values())
+
+
 def await_in_place(pairs: Iterable[tuple[Source, str]], awaited: list[Awaited]) -> None:
     """Makes an in-place task wait for the tasks whose outputs it reads.
 
@@ -197,8 +214,8 @@ def dependency(task: Maker, option: str, name: tuple[str, str] = ("", "")) -> Aw
     if task.id is None:
         raise ValueError(f"{task!r} has not been submitted, so no other task can wait for it")
     if task.result is None or task.result.task_number == 0:
-        return task.id, False, option, name
-    return task.result.task_number, True, option, name
+        return task.id, False, option, name, task._depth
+    return task.result.task_number, True, option, name, task._depth
 
 
 def software(path: PathLike) -> tuple[str, str, str]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import os
-import sys
 import warnings
 from typing import TYPE_CHECKING, Any, Iterable, Iterator, Mapping, NoReturn
 
@@ -17,9 +16,6 @@ from ._task import Result, Task, TaskFailed
 if TYPE_CHECKING:
     from ._files import Command
     from ._queue import Queue
-
-#: Sandbox notices already printed, so that a loop of identical calls prints each notice once.
-_notices: set[str] = set()
 
 
 class Ensemble:
@@ -36,10 +32,13 @@ class Ensemble:
         extension, ``{name/}`` its base name, ``{name//}`` its directory, and ``{name/.}`` its base
         name without the extension. ``{}`` is all values, and ``{#}`` is the task number, starting
         at 1. ``{name:.2f}`` formats a value like :func:`format`. Other braces are left unchanged.
-        In a shell command, values are quoted for you. Files named in the command are uploaded
-        automatically, as with ``muster run``.
+        In a shell command, values are quoted for you.
     :param fields: Parameters, each a list or a single value, and options of :class:`muster.Task`,
         whose strings may also contain placeholders.
+
+    Without file options, a task computes what its command computes when you type it, as with ``muster run``.
+    In a local federation it runs in the current directory. In a project it gets a copy of the directory, and
+    returns every new or changed file. ``input``, ``sandbox`` and ``output`` narrow this.
 
     Muster creates one task per combination of values. This includes parameters that the command
     does not use, for example ``run=[1, 2, 3]``. With ``link=True``, the values are paired as by
@@ -63,19 +62,16 @@ class Ensemble:
     A parameter may have the name of one of these options: ``input``, ``unpack``, ``url``, ``piece``, ``output``,
     ``output_on_success``, ``output_on_failure``, ``output_at_site``, ``output_to``, ``allocation``, ``jobs``, ``delay``, ``feature``,
     ``checkpoint_every``, ``keep_failed``, ``speculate``, ``side_effects``, ``env_all``, ``shell``, ``after_each``, ``after_end``,
-    ``after_failure``, ``exclude``, ``exclude_input``, ``nodes``, ``resume``, ``max_fails`` and ``input_from``. Such a keyword
+    ``after_failure``, ``exclude``, ``exclude_input``, ``nodes``, ``sandbox``, ``resume``, ``max_fails`` and ``input_from``. Such a keyword
     is a parameter if a placeholder uses it, or if it has a list where the option takes one value. ``{}`` uses all keywords, so
     write ``{name}`` in a command that has these options. Lists of files are named ``inputs`` and ``outputs``.
-
-    When you collect the results, Muster warns about files that tasks could not find, and about
-    files that tasks wrote but you did not declare as outputs.
     """
 
     def __init__(self, queue: Queue, command: Command, fields: Mapping[str, Any]) -> None:
         for name in project_keywords(command, fields):
             message = f"{name}= is treated as a parameter, and the tasks run on this queue; to choose a project, use muster.map()"
             warnings.warn(message, stacklevel=3)
-        self._submit(queue, MapCall(command, fields))
+        self._submit(queue, MapCall(command, fields, queue._maps_in_place))
 
     def _submit(self, queue: Queue, call: MapCall) -> None:
         self._queue = queue
@@ -83,15 +79,6 @@ class Ensemble:
         self.tasks: list[Task] = call.tasks
         self._planned = call.planned
         call.submit(queue)
-        notice = call.notice
-        if (
-            notice is not None
-            and notice not in _notices
-            and sys.stderr is not None
-            and not all(_files.is_kept(task) for task in self.tasks)
-        ):
-            _notices.add(notice)
-            print(f"muster: {notice}", file=sys.stderr)
 
     def __len__(self) -> int:
         return len(self.tasks)
@@ -171,7 +158,7 @@ def map(command: Command, *values: NoReturn, sites: int = 1, workers: int | None
     projects = {fields.pop(name) for name in project_keywords(command, fields)} - {None}
     if len(projects) > 1 or projects and (sites != 1 or workers is not None):
         raise ValueError("give either one project (on= or project=) or the size of a local federation (sites=, workers=)")
-    ensemble, call = Ensemble.__new__(Ensemble), MapCall(command, fields)
+    ensemble, call = Ensemble.__new__(Ensemble), MapCall(command, fields, not projects and sites <= 1)
     if projects:
         with connect(projects.pop()) as queue:
             ensemble._submit(queue, call)

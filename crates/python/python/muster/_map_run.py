@@ -15,7 +15,7 @@ from . import _files, _options
 from ._core import FailureLimit, MusterError, Pattern, PlannedMap
 from ._formats import find_formats, format_values
 from ._map_keywords import all_texts, check_names, command_text, make_rows, split_keywords, warn, warn_of_unused
-from ._newest_outputs import CALLS_DIR, EARLIER_DIR, NEWEST_DIR, NewestDir, new_call_dir
+from ._newest_outputs import EARLIER_DIR, NEWEST_DIR, NewestDir, new_call_dir
 from ._task import Task, protect_earlier_results, task_list
 
 if TYPE_CHECKING:
@@ -23,10 +23,17 @@ if TYPE_CHECKING:
     from ._queue import Queue
 
 
+#: The keywords with which a map stays in sandboxes, although its predecessors run in place.
+_SANDBOX_KEYWORDS = (
+    "sandbox", "input", "inputs", "input_from", "unpack", "software", "url", "piece", "output_at_site", "output_to", "allocation",
+    "keep_failed", "speculate",
+)  # fmt: skip
+
+
 class MapCall:
     """A call of ``map``, with a :class:`Task` for each planned task."""
 
-    def __init__(self, command: Command, fields: Mapping[str, Any]) -> None:
+    def __init__(self, command: Command, fields: Mapping[str, Any], is_local: bool) -> None:
         given, common = split_keywords(command, fields)
         rows = make_rows(given, common.pop("cases", None), bool(common.pop("link", False)))
         rows = [{str(name): value for name, value in row.items()} for row in rows]
@@ -47,12 +54,11 @@ class MapCall:
         pattern = Pattern(command_text(command), names, formats)
         check_names(command, names, common, output_dir)
         warn_of_unused(command, given, texts)
+        self._moment = time.monotonic_ns()
         self._is_line, self._common = isinstance(command, str), common
         self._choose_directory(pattern, output_dir, len(rows))
         self.planned: PlannedMap | None = None
         self.tasks: list[Task] = []
-        #: The notice about the files that are not sent.
-        self.notice: str | None = None
         if rows:
             call = {
                 "command": [command] if isinstance(command, str) else command_text(command),
@@ -61,7 +67,16 @@ class MapCall:
                 "formats": formats,
                 "rows": [[_as_text(row.get(name, "")) for name in names] + format_values(formats, row) for row in rows],
             }
-            self.planned = PlannedMap({**call, **self._describe_options(pattern), **self._describe_predecessors(own_predecessors)})
+            is_local = is_local and common.get("in_place") is not False
+            call.update(self._describe_predecessors(own_predecessors))
+            # The unfinished tasks decide where these tasks run, because only sandboxes can get their outputs.
+            self._pending = {task.id for task in self._producers.values() if task.result is None}
+            places = {task.in_place for task in self._producers.values() if task.result is None}
+            if is_local and places == {True} and not any(common.get(name) for name in _SANDBOX_KEYWORDS) and self._output_dir is None:
+                common["in_place"] = True
+            call["is_local"] = is_local and False not in places and not common.get("input_from")
+            self.planned = PlannedMap({**call, **self._describe_options(pattern)})
+            common.pop("in_place", None)
             self._read_plan(self.planned, rows)
         for task, awaited in zip(self.tasks, own_predecessors):
             task.after.append(awaited)
@@ -78,7 +93,7 @@ class MapCall:
             raise ValueError(
                 "all tasks would return the same files and overwrite each other's; put a placeholder into outputs or output_dir, such as {#}"
             )
-        self._has_outputs, self._has_own_dirs = bool(places), collides and output_dir is None
+        self._has_own_dirs = collides and output_dir is None
         self._output_dir = new_call_dir() + "/{#}" if self._has_own_dirs else output_dir
 
     def _describe_options(self, pattern: Pattern) -> dict[str, Any]:
@@ -96,6 +111,8 @@ class MapCall:
                 settings.append(("url", (source, name)))
             else:
                 settings.append(("input", source if name == _files.name_of(source) else f"{source}={name}"))
+        if any(isinstance(source, bytes) for source, _ in inputs) and not common.get("in_place"):
+            settings.append(("sandbox", True))
         if any(source == "." for source, _ in inputs):
             # Links to the map's own results are no change of its input directory.
             settings += [("exclude_input", name) for name in (EARLIER_DIR, *([NEWEST_DIR] if self._has_own_dirs else []))]
@@ -136,9 +153,6 @@ class MapCall:
         # A map without parameters has one planned task, however many cases it has.
         self.tasks = [self._task(planned, number if rows[0] else 1, values) for number, values in enumerate(rows, 1)]
         warn(planned.take_warnings())
-        program = getattr(sys.modules.get("__main__"), "__file__", None)
-        made = {name for task in self.tasks for source, name in task.inputs if not isinstance(source, str)}
-        self.notice = planned.sandbox_notice([*made, CALLS_DIR, NEWEST_DIR, *([os.path.relpath(program)] if program else [])])
 
     def _task(self, planned: PlannedMap, row: int, values: Mapping[str, Any]) -> Task:
         words, named_files, passed_files = planned.task(row)
@@ -149,7 +163,8 @@ class MapCall:
         directory = _fill(planned, row, self._output_dir or ".").replace("{#}", str(row))
         # For some shells, the values are passed as variables through `env`, which needs all words.
         command = words[-1] if self._is_line and words[0] != "env" else words
-        task = Task(command, output_dir=directory if self._has_outputs else None, after=self._after, **fields)
+        task = Task(command, output_dir=directory if self._output_dir else None, after=self._after, **fields)
+        task.in_place, task._moment = planned.is_in_place, self._moment
         explicit = {name for _, name in task.inputs}
         task.inputs += [(_files.NamedPath(path), name) for path, name in dict.fromkeys(named_files) if name not in explicit]
         given = {name for source, name in task.inputs if isinstance(source, _files.TaskOutput)}
@@ -157,7 +172,7 @@ class MapCall:
             if name not in explicit and not any(str(parent) in given for parent in PurePath(name).parents):
                 task.inputs.append((self._producers[producer].output(output), name))
         if self._has_own_dirs:
-            task._newest_dir = NewestDir(os.path.abspath(directory), os.path.abspath(f"{NEWEST_DIR}/{row}"), time.monotonic_ns())
+            task._newest_dir = NewestDir(os.path.abspath(directory), os.path.abspath(f"{NEWEST_DIR}/{row}"), self._moment)
         return task
 
     def submit(self, queue: Queue) -> None:
@@ -181,7 +196,7 @@ class MapCall:
                 raise
             # A full or read-only home directory does not stop the work.
             for task in self._begin(tasks):
-                queue.submit(task)
+                self._post(queue, task, None)
             return warn([f"this map is not recorded, so it cannot be resumed: {error}"])
         number, steps = None, steps | {command}
         try:
@@ -192,10 +207,23 @@ class MapCall:
             self._begin([task for task in tasks if task.result is None])
             for row, task in enumerate(tasks, 1):
                 if task.result is None:
-                    queue._post(task, number := planned.reserve(queue._core, row))
+                    self._post(queue, task, number := planned.reserve(queue._core, row))
                     number = None
         finally:
             planned.close(queue._core, number)
+
+    def _post(self, queue: Queue, task: Task, number: int | None) -> None:
+        assert self.planned is not None
+        # The directory was read before these predecessors ended.
+        producers: dict[int | None, Task] = {}
+        pending = list(task.after) if self.planned.sees_directory else []
+        while pending:
+            other = pending.pop()
+            if other.id in self._pending and producers.setdefault(other.id, other) is other:
+                pending += [earlier for earlier in other.after if earlier.id not in producers]
+        in_directory = [other for other in producers.values() if not other.in_place and other._newest_dir is None]
+        queue._post(task, number, self.planned, sorted(in_directory, key=lambda other: other._depth))
+        task._moment = None
 
     def _begin(self, tasks: list[Task]) -> list[Task]:
         """Prepares the tasks that will run, and returns them."""

@@ -24,7 +24,7 @@ REPEATED = (
     "checkpoint", "feature", "prefer", "exclude",
     "resource", "exclude_input",
 )  # fmt: skip
-_SWITCHES = ("allow_unchanged", "in_place", "env_all", "side_effects")
+_SWITCHES = ("allow_unchanged", "in_place", "sandbox", "env_all", "side_effects")
 #: The options that the core reads, except ``env``.
 NAMES = (
     *REPEATED, *_SWITCHES, "software", "output_dir", "cores", "memory", "disk", "gpus", "allocation", "time_limit", "grace", "jobs",
@@ -62,20 +62,20 @@ def variables(given: Mapping[str, str] | str | Sequence[str] | None) -> dict[str
     return {name: value if equals else None for name, equals, value in parts}
 
 
-def for_program(program: str, env: Mapping[str, str | None], values: Sequence[Any], reads_process: bool, prefers_bash: bool) -> Options:
+def for_program(program: str, env: Mapping[str, str | None], values: Sequence[Any], moment: int | None, prefers_bash: bool) -> Options:
     """Validates a task's options. ``values`` are in the order of :data:`NAMES`.
 
-    :param reads_process: The options depend on the current directory or environment of this
-        process, so they are not cached.
+    :param moment: Identifies the state of this process, such as its directory, as far as the options
+        depend on it. With ``None``, the options are not cached.
     :param prefers_bash: The command is a shell command for the default shell.
     """
-    if not reads_process and None not in env.values():
+    if moment is not None and None not in env.values():
         try:
-            return _cached(program, prefers_bash, tuple(env.items()), *values)
+            return _cached(moment, program, prefers_bash, tuple(env.items()), *values)
         except TypeError:
             # A value is unhashable or has the wrong type. The call below reports a wrong type.
             pass
-    return _cached.__wrapped__(program, prefers_bash, tuple(env.items()), *values)
+    return _cached.__wrapped__(0, program, prefers_bash, tuple(env.items()), *values)
 
 
 def for_server(server: Sequence[str], env: Mapping[str, str | None], given: Mapping[str, Any]) -> Options:
@@ -84,7 +84,7 @@ def for_server(server: Sequence[str], env: Mapping[str, str | None], given: Mapp
 
 
 @functools.lru_cache(maxsize=10_000, typed=True)
-def _cached(program: str, prefers_bash: bool, env: tuple[tuple[str, str | None], ...], *values: Any) -> Options:
+def _cached(_moment: int, program: str, prefers_bash: bool, env: tuple[tuple[str, str | None], ...], *values: Any) -> Options:
     return Options.for_program(program, list(settings(env, zip(NAMES, values))), prefers_bash)
 
 

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from typing_extensions import Concatenate, ParamSpec
 
     from ._amounts import Seconds, Size
+    from ._core import PlannedMap
     from ._executor import Executor
     from ._map import Ensemble
     from ._workflows import Border, Graph
@@ -101,6 +102,8 @@ class Queue:
         self._core = core
         self._keeps = keeps
         self._local = False
+        #: Whether the tasks of a map without file options run in place.
+        self._maps_in_place = False
         #: Whether the master runs in another process.
         self._is_connected = False
         self._mailbox = Mailbox(core, keeps)
@@ -130,7 +133,8 @@ class Queue:
         self._post(task, None)
         return task
 
-    def _post(self, task: Task, number: int | None) -> None:
+    def _post(self, task: Task, number: int | None, planned: PlannedMap | None = None, producers: Iterable[Task] = ()) -> None:
+        """Submits a task. The task of a map gets the ``planned`` directory, and the outputs of ``producers``."""
         awaited = [
             _files.dependency(other, option)
             for option in ("after", "after_end", "after_failure")
@@ -141,6 +145,10 @@ class Queue:
             _files.await_in_place(task.inputs, awaited)
         inputs = _files.staged([] if task.in_place else _files.from_predecessors(task.inputs, task.after), awaited)
         options = task._options() if task._failure_limit is None else task._failure_limit.apply(task._options())
+        if planned is not None:
+            options = planned.apply(options)
+            inputs += _files.overlaid(producers, awaited)
+        task._depth = max((step + 1 for *_, step in awaited), default=0)
         self._mailbox.post(task, options, (task.words, inputs, _files.landings(task.outputs, ""), awaited), None, number)
         for source, _ in task.inputs:
             if isinstance(source, _files.TaskOutput) and source.task.result is not None:

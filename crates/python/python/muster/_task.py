@@ -77,6 +77,9 @@ class Task(_files.Maker):
     ``"1h30m"``. Strings are parsed as on the command line, so ``"4096"`` means 4 GiB of memory.
     Repeatable options take one value or a list.
 
+    The task gets the files that its command names, and its ``input``. If you declare no output, every
+    new or changed file is downloaded.
+
     :param command: A list of arguments, which is executed without a shell, or a command for bash. A
         worker without bash uses ``sh``, with a warning.
     :param shell: The shell to use instead of bash, for example ``"sh"`` or ``"bash -o pipefail"``.
@@ -112,6 +115,8 @@ class Task(_files.Maker):
     :param in_place: Run in the current directory instead of a sandbox, with the whole environment
         of this process. Only workers that can access the directory run the task. No files are
         transferred, and ``output`` only checks that the outputs were written.
+    :param sandbox: Give the task only the files that its command names, and its ``input``. This is
+        the default, except in a ``map``.
     :param cores: CPU cores that the task needs. Request other resources with ``memory``, ``disk``
         and ``gpus``. A fraction such as ``gpus=0.25`` lets tasks share a GPU.
     :param nodes: Number of nodes, for an MPI program. ``cores``, ``memory`` and ``gpus`` then count
@@ -169,6 +174,7 @@ class Task(_files.Maker):
 
     #: The default for tasks pickled by an earlier release.
     shell: str | None = None
+    sandbox = False
     exclude_input: tuple[Any, ...] = ()
     #: The directory that links to the task's outputs until a later ``map`` reuses it.
     _newest_dir: NewestDir | None = None
@@ -176,6 +182,10 @@ class Task(_files.Maker):
     _failure_limit: FailureLimit | None = None
     #: The recorded run that has submitted the task, if it belongs to a ``map``.
     _run = 0
+    #: The time of the ``map`` call that is submitting the task. Its tasks share their options.
+    _moment: int | None = None
+    #: The number of tasks in the longest chain before this task.
+    _depth = 0
     #: The digests of the commands of that run and of the steps before it.
     _steps: frozenset[int] = frozenset()
 
@@ -199,6 +209,7 @@ class Task(_files.Maker):
         checkpoint: Names = (),
         allow_unchanged: bool = False,
         in_place: bool = False,
+        sandbox: bool = False,
         cores: float | str = 1,
         memory: Size | None = None,
         disk: Size | None = None,
@@ -252,6 +263,7 @@ class Task(_files.Maker):
         self.checkpoint = _options.repeated(checkpoint)
         self.allow_unchanged = allow_unchanged
         self.in_place = in_place
+        self.sandbox = sandbox
         self.cores = cores
         self.memory = memory
         self.disk = disk
@@ -303,7 +315,8 @@ class Task(_files.Maker):
     def _options(self) -> Options:
         """Checks the options as they are now."""
         program = self.words[0] if len(self.words) == 1 else _program(self.command)
-        return _options.for_program(program, self.env, _option_values(self), self.in_place or self.env_all, self._prefers_bash())
+        moment = self._moment if self.in_place or self.env_all else 0
+        return _options.for_program(program, self.env, _option_values(self), moment, self._prefers_bash())
 
     def _prefers_bash(self) -> bool:
         """Whether the command uses the default shell. Its arguments name ``sh``, which workers

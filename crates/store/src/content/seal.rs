@@ -161,7 +161,7 @@ fn seal_nanoseconds(digest: Digest, size: u64, second: i64) -> Option<u32> {
 }
 
 /// The identifier of the machine's current boot.
-pub(super) static BOOT_ID: LazyLock<Option<Vec<u8>>> =
+pub(crate) static BOOT_ID: LazyLock<Option<Vec<u8>>> =
     LazyLock::new(|| std::fs::read("/proc/sys/kernel/random/boot_id").ok());
 
 const SECOND_NS: i128 = 1_000_000_000;

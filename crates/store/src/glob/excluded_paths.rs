@@ -1,11 +1,17 @@
 //! The paths that `--exclude-input` keeps out of input directories and out of `--output .`.
 
+use std::collections::HashSet;
+
 use super::PathPattern;
 
 /// Exclusion patterns as in `.gitignore`. A pattern such as `a/b`, with a slash before its end, is
 /// anchored at the current directory. A pattern such as `*.tmp` or `venv/` matches at any depth.
 #[derive(Clone, Debug, Default)]
-pub struct ExcludedPaths(Vec<Exclusion>);
+pub struct ExcludedPaths {
+    patterns: Vec<Exclusion>,
+    /// Further entries, by their normalised paths below the current directory.
+    paths: HashSet<String>,
+}
 
 #[derive(Clone, Debug)]
 struct Exclusion {
@@ -30,24 +36,34 @@ impl ExcludedPaths {
             pattern: PathPattern::new(text),
             is_anchored: text.trim_end_matches('/').contains('/'),
         };
-        ExcludedPaths(patterns.iter().map(parse).collect())
+        ExcludedPaths { patterns: patterns.iter().map(parse).collect(), paths: HashSet::new() }
+    }
+
+    /// Returns a copy that also excludes the entries with exactly these paths.
+    #[must_use]
+    pub fn with_paths(&self, paths: HashSet<String>) -> ExcludedPaths {
+        ExcludedPaths { patterns: self.patterns.clone(), paths }
     }
 
     /// Returns whether `path` or one of its ancestors is excluded.
     pub fn covers(&self, path: &str) -> bool {
-        self.0.iter().any(|exclusion| exclusion.covers(path))
+        self.paths.contains(path.trim_start_matches("./"))
+            || self.patterns.iter().any(|exclusion| exclusion.covers(path))
     }
 
     /// Returns whether the entry `name` in the input directory `directory` is excluded. Patterns
     /// that match `directory` itself are ignored, because the user named it explicitly.
     pub fn excludes_entry(&self, directory: &str, name: &str) -> bool {
-        self.0.iter().any(|exclusion| {
-            if exclusion.is_anchored {
-                !exclusion.covers(directory) && exclusion.covers(&format!("{directory}/{name}"))
-            } else {
-                exclusion.covers(name)
-            }
-        })
+        let is_listed =
+            || self.paths.contains(format!("{directory}/{name}").trim_start_matches("./"));
+        !self.paths.is_empty() && is_listed()
+            || self.patterns.iter().any(|exclusion| {
+                if exclusion.is_anchored {
+                    !exclusion.covers(directory) && exclusion.covers(&format!("{directory}/{name}"))
+                } else {
+                    exclusion.covers(name)
+                }
+            })
     }
 }
 

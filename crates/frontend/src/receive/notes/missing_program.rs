@@ -4,7 +4,6 @@ use std::env;
 use std::os::unix::fs::PermissionsExt as _;
 
 use muster_describe::command_files::Listings;
-use muster_describe::notes::TaskFacts;
 use muster_describe::syntax::printable;
 use muster_history::paths::local_path;
 use muster_proto::outcome::{Failure, RunResult};
@@ -22,12 +21,10 @@ impl MissingProgram {
     pub(super) fn find(
         run_result: &RunResult,
         stderr: &str,
-        task: &dyn TaskFacts,
+        program: Option<String>,
     ) -> Option<MissingProgram> {
         if run_result.result == Err(Failure::NotFound) {
-            let name = task.program();
-            let is_whole_failure = true;
-            return (!name.is_empty()).then_some(MissingProgram { name, is_whole_failure });
+            return program.map(|name| MissingProgram { name, is_whole_failure: true });
         }
         // Otherwise parse stderr, because a shell or `env` reports a missing program only with a
         // message and exit status 127.

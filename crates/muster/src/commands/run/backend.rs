@@ -121,7 +121,7 @@ impl RunArgs {
     /// `--jobs` limit and, with `--in-place`, the environment.
     pub(super) fn adapt_to_nodes(&self, settings: &mut Template) {
         settings.running_max = self.tasks.jobs.or(self.tasks.array_limit());
-        if self.tasks.in_place {
+        if settings.in_place.is_some() {
             let explicit = std::mem::take(&mut settings.environment);
             let mut inherited = select_variables(&[], InheritedVariables::All);
             inherited.retain(|(name, _)| {

@@ -20,11 +20,8 @@ pub(super) fn print_summary(
         return;
     }
     let tally = &printer.tally;
-    let notes = &printer.notes;
     let elapsed = printer.progress.elapsed();
-    let needs_missing_file_hint =
-        !args.tasks.in_place && !args.tasks.sends_whole_directory() && !notes.names_unsent_file();
-    if let Some(missing) = tally.missing().filter(|_| needs_missing_file_hint) {
+    if let Some(missing) = tally.missing().filter(|_| !args.is_embedded()) {
         eprintln!("{}", missing.advice());
     }
     if tally.failed > 0 && args.tasks.keep_failed.is_some() {
