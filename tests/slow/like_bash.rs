@@ -146,14 +146,15 @@ impl Job {
 
     fn run_in_bash(&self, fixture: &Fixture, kind: &str, arguments: &[&str]) -> Tree {
         let dir = self.create(fixture, kind);
-        self.run(fixture, &dir, &self.for_each(arguments, str::to_owned)).ended_with(0);
+        let waiting = |command: &str| format!("{command}\nwait");
+        self.run(fixture, &dir, &self.for_each(arguments, waiting)).ended_with(0);
         read_tree(&dir)
     }
 
     fn for_each(&self, arguments: &[&str], call: impl Fn(&str) -> String) -> String {
         let commands =
             arguments.iter().map(|argument| self.command.replace("{}", &quote(argument)));
-        Vec::from_iter(commands.map(|command| call(&command))).join(" && ")
+        Vec::from_iter(commands.map(|command| format!("{{ {}\n}}", call(&command)))).join(" && ")
     }
 
     /// Runs `line` in bash, in `dir`, with the user's variables and umask.

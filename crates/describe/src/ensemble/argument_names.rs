@@ -14,9 +14,9 @@ impl Ensemble {
     /// Replaces the file paths in `row` with sandbox paths. Returns the new row and the files to
     /// upload.
     ///
-    /// A file from outside the current directory gets its base name, so that outputs can be named
-    /// after it: `../data/a.txt` becomes `a.txt`. It keeps its path if the command uses the name of
-    /// its directory, or if another argument, an output or a word of the command has that name.
+    /// If options name the outputs, a file from outside the current directory gets its base name, so
+    /// that outputs can be named after it: `../data/a.txt` becomes `a.txt`. It keeps its path if the
+    /// command uses the name of its directory, or if the task has that name for something else.
     pub(super) fn name_arguments(&self, row: &Row) -> Result<(Row, Vec<NamedFile>), EnsembleError> {
         let mut inside = Vec::new();
         let mut outside = Vec::new();
@@ -42,10 +42,13 @@ impl Ensemble {
             // A file stays available under its relative path, in addition to its base name.
             sandbox_name.outside_name.clone().into_iter().for_each(&mut add);
             let owner = owners.entry(normalize(&sandbox_name.word)).or_insert(Some(path));
-            if keeps_paths || sandbox_name.outside_name.is_some() && *owner != Some(path) {
+            let gets_base_name = *owner == Some(path) && !self.returns_unnamed_files;
+            if keeps_paths || sandbox_name.outside_name.is_some() && !gets_base_name {
                 values[index].clone_from(path);
-            } else if *owner != Some(path)
-                && let Some(name) = relative_name(path, &sandbox_name.name)
+            } else if !gets_base_name
+                && let Some(name) = relative_name(path, |name| {
+                    self.returns_unnamed_files || *name != sandbox_name.name
+                })
             {
                 values[index] = os_text::encode(&name.as_bytes()).into_owned();
                 add(name);
@@ -74,14 +77,14 @@ impl Ensemble {
     }
 }
 
-/// Returns a name in the sandbox for `path` that differs from `taken`: its path below the current
-/// directory, or else a path that leads up to the root and down again.
-fn relative_name(path: &str, taken: &RelPath) -> Option<RelPath> {
+/// Returns a name in the sandbox for `path` other than a mere base name: its path below the
+/// current directory if that `is_free`, or else a path that leads up to the root and down again.
+fn relative_name(path: &str, is_free: impl Fn(&RelPath) -> bool) -> Option<RelPath> {
     let current_dir = std::env::current_dir().ok()?;
     let absolute = current_dir.join(muster_history::paths::local_path(path));
     let below = absolute.strip_prefix(&current_dir).ok();
     let below = below.and_then(|below| parse_name(&text_of(below)).ok());
-    below.filter(|name| name != taken).or_else(|| {
+    below.filter(is_free).or_else(|| {
         let levels = current_dir.components().count() - 1;
         outside_relative_name(&format!("{}{}", "../".repeat(levels), text_of(absolute)))
     })
