@@ -1,11 +1,9 @@
-//! Tests guarantee U1: a command gives the same result under Muster as when it is typed in bash. If
-//! the result can differ, for example because a file is missing or discarded, Muster says so.
+//! Tests guarantee U1: a command gives the same result under Muster as when it is typed in bash.
 //!
 //! As in GNU Parallel, `muster run 'echo {}' ::: a b` runs one task for each argument after `:::`,
-//! and `-k` prints their output in order. Unless `--in-place` is given, each task runs in a sandbox
-//! directory, which holds only the files that Muster has uploaded.
+//! and `-k` prints their output in order.
 
-use std::fs::{self, File};
+use std::fs;
 use std::os::unix::fs::symlink;
 
 use crate::daemon::Daemon;
@@ -89,7 +87,7 @@ fn u1_wildcard_matches_are_uploaded_except_outputs() {
         fixture.write(name, "x\n");
     }
     let stdout_of = |line: &str| {
-        expect_clean_stdout(run_in_bash(&fixture, &format!("muster run -q -k {line}")))
+        expect_clean_stdout(run_in_bash(&fixture, &format!("muster run -q -k --sandbox {line}")))
     };
 
     // In the second round, `s1*` also matches the output `s1.all`, which must not be uploaded.
@@ -110,7 +108,7 @@ fn u1_wildcard_matches_are_uploaded_except_outputs() {
 }
 
 #[test]
-fn u1_computed_file_names_are_uploaded_or_warned_about() {
+fn u1_computed_file_names_are_uploaded() {
     let fixture = Fixture::new();
     for name in ["../tumor/p.bam", "../normal/p.bam", "raw/a_R1.fq", "raw/a_R2.fq"] {
         fixture.write(name, format!("{name}\n"));
@@ -124,6 +122,9 @@ fn u1_computed_file_names_are_uploaded_or_warned_about() {
         "'cat $PWD/raw/{}_*.fq' ::: a",
         "'s={}; f=(raw/${s}_R*.fq); echo ${#f[@]}' ::: a",
         "'a={}; b=${a/_R1/_R2}; if [ -f $b ]; then echo paired; fi' ::: raw/a_R1.fq",
+        "'basename {//}' ::: ../tumor/p.bam $PWD/../normal/p.bam",
+        "'basename $(dirname {})' ::: ../tumor/p.bam",
+        "wc -l ::: ../tumor/p.bam ../normal/p.bam",
     ] {
         let run = |options| {
             expect_clean_stdout(run_in_bash(
@@ -132,116 +133,8 @@ fn u1_computed_file_names_are_uploaded_or_warned_about() {
             ))
         };
 
-        assert_eq!(run(""), run("--in-place"), "{line}");
+        assert_eq!(run("--sandbox"), run("--in-place"), "{line}");
     }
-    // These commands may not do what the user expects, so Muster warns.
-    for (line, warning) in [
-        ("'basename {//}' ::: ../tumor/p.bam", "do not give its directory"),
-        ("echo 'raw/{}_*.fq' ::: a", "quote the whole command"),
-        ("'basename $(dirname {})' ::: ../tumor/p.bam", "do not give its directory"),
-        (
-            "'s=$(basename {} _R1.fq); cat raw/${s}_R*.fq' ::: raw/a_R1.fq",
-            "add --input 'raw/*_R*.fq'",
-        ),
-        ("'cat $(echo raw/a)_R2.fq 2>&1 | cat'", "add --input 'raw/a_R2.fq'"),
-        ("--output e.log 'cat $(echo raw/a)_R2.fq 2> e.log | cat'", "add --input 'raw/a_R2.fq'"),
-        ("'echo | tee raw/{}.json | cat' ::: a", "add --output 'raw/*'"),
-    ] {
-        let result = run_in_bash(&fixture, &format!("muster run -q {line}")).ended_with(0);
-        assert!(result.stderr.contains(warning), "{result:?}");
-    }
-}
-
-#[test]
-fn u1_each_hint_about_files_works_when_it_is_followed() {
-    let fixture = Fixture::new();
-    for name in [
-        "ref.fa",
-        "ref.fa.bwt",
-        "ref.fa.txt",
-        "my conf.ini",
-        "INCAR",
-        "data",
-        "big/small",
-        "../up/g.fa",
-        "../up/g.fa.bwt",
-        "index.sh.bak",
-    ] {
-        fixture.write(name, "x\n");
-    }
-    let large = File::create(fixture.work().join("big/large.bin")).expect("a file");
-    large.set_len(300 << 20).expect("a sparse file");
-    fixture.write("index.sh", "cat $1.bwt 2> /dev/null; cat $1.txt 2> /dev/null");
-    fixture.write("loud.sh", "cat $1.bwt");
-    fixture.write("hidden.sh", "echo reading data >&2; cat 'my conf.ini' INCAR");
-    // Each command needs files that Muster does not upload. The columns are the command, a part of
-    // the resulting hint, and the output once the suggested options are added.
-    for (line, mentioned, expected) in [
-        ("'sh index.sh ref.fa | wc -l'", "ref.fa.bwt, ref.fa.txt", "2\n"),
-        ("'sh index.sh {1} | wc -l' ::: ref.fa ::: 1 2", "ref.fa.bwt", "2\n2\n"),
-        ("'sh hidden.sh | wc -l'", ": INCAR, my conf.ini;", "2\n"),
-        ("'ls big 2>&- | wc -l'", "big has more than 256 MiB", "2\n"),
-        ("'ls big/* 2>&- | wc -l'", "big/* matches are more than", "2\n"),
-        ("'ls -d * | grep ^IN | wc -l'", "* matches only", "1\n"),
-        ("'find . | grep /IN | wc -l'", ". has only", "1\n"),
-        ("'sh index.sh {1} | wc -l' ::: $PWD/../up/g.fa ::: 1 2", "/up/g.fa.bwt;", "1\n1\n"),
-        ("'sh loud.sh {} | wc -l' ::: $PWD/../up/g.fa", "/up/g.fa.bwt;", "1\n"),
-    ] {
-        let first_run = run_in_bash(&fixture, &format!("muster run -q {line}")).ended_with(0);
-        assert!(
-            first_run.stderr.contains(mentioned) && first_run.stdout != expected,
-            "{first_run:?}"
-        );
-
-        let run_with_hint = run_in_bash(
-            &fixture,
-            &format!("muster run -q {} {line}", suggested_options(&first_run)),
-        )
-        .ended_with(0);
-
-        assert!(
-            run_with_hint.stdout == expected && !run_with_hint.stderr.contains("warning"),
-            "{run_with_hint:?}"
-        );
-    }
-}
-
-#[test]
-fn u1_suggested_output_options_download_discarded_files() {
-    // The columns are a command, and the files that are downloaded once the hint is followed.
-    for (line, expected) in [
-        ("mkdir -p results; touch results/{}.json {}.log", ["results/b.json", "a.log"]),
-        ("mkdir -p out/{}; touch out/{}/stats.1", ["out/a/stats.1", "out/b/stats.1"]),
-        ("echo {} > same.txt", ["run1/same.txt", "run2/same.txt"]),
-    ] {
-        let fixture = Fixture::new();
-        let first_run =
-            run_in_bash(&fixture, &format!("muster run '{line}' ::: a b")).ended_with(0);
-
-        let run_with_hint = run_in_bash(
-            &fixture,
-            &format!("muster run {} '{line}' ::: a b", suggested_options(&first_run)),
-        );
-
-        assert!(!run_with_hint.stderr.contains("add --"), "{run_with_hint:?}");
-        assert!(expected.iter().all(|name| fixture.work().join(name).exists()), "{first_run:?}");
-    }
-}
-
-#[test]
-fn u1_wait_suggests_missing_inputs() {
-    let fixture = Fixture::new();
-    let mut master = Daemon::master(&fixture, "lab");
-    let _worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
-    fixture.write("a.txt", "");
-    fixture.write("settings.ini", "");
-    fixture.write("step.sh", "echo reading $1 >&2; cat settings.ini; true");
-    run_in_bash(&fixture, "muster submit --project lab sh step.sh ::: a.txt").ended_with(0);
-
-    let result =
-        run_in_bash(&fixture, "mkdir other; cd other; muster wait --project lab").ended_with(0);
-
-    assert_eq!(suggested_options(&result), "--input 'settings.ini'");
 }
 
 #[test]
@@ -268,26 +161,14 @@ fn u1_a_missing_program_is_reported_once_with_the_nearest_name() {
 }
 
 /// Runs a command line in bash, with `muster` bound to the executable under test.
-fn run_in_bash(fixture: &Fixture, line: &str) -> RunResult {
+pub fn run_in_bash(fixture: &Fixture, line: &str) -> RunResult {
     let mut command = script(fixture, r#"exec bash --norc -c "$LINE""#);
     command.env("LINE", format!(r#"muster() {{ "$MUSTER" "$@"; }}; {line}"#));
     run_to_end(command, SOON)
 }
 
 /// Asserts that a command succeeded without warnings, and returns its standard output.
-fn expect_clean_stdout(result: RunResult) -> String {
-    let mut stderr_lines = result.stderr.lines();
-    assert!(
-        result.code == Some(0)
-            && stderr_lines.all(|line| line.starts_with(" Tasks run in sandboxes")),
-        "{result:?}"
-    );
+pub fn expect_clean_stdout(result: RunResult) -> String {
+    assert!(result.code == Some(0) && result.stderr.is_empty(), "{result:?}");
     result.stdout
-}
-
-/// Extracts the options from a hint such as "add --input FILE" on standard error.
-fn suggested_options(result: &RunResult) -> &str {
-    let (_, options) = result.stderr.split_once(" add ").unwrap_or_else(|| panic!("{result:?}"));
-    let line = options.lines().next().unwrap_or_default();
-    line.trim_end_matches(" or --in-place")
 }

@@ -71,7 +71,8 @@ fn task_does_not_see_input_changes_after_submit() {
     let work = fixture.work().display().to_string();
     let script = sh(&format!("cd_to={work}; echo edited > $cd_to/b; rm -f $cd_to/c; cat {{}}"));
 
-    let result = fixture.run(format!("run -q -j 1 --keep-order -- {script} ::: a b c"), SOON);
+    let result =
+        fixture.run(format!("run -q --sandbox -j 1 --keep-order -- {script} ::: a b c"), SOON);
 
     assert_eq!(result.ended_with(0).stdout, "a\nb\nc\n");
 }

@@ -113,7 +113,7 @@ fn x10_an_unreadable_input_delays_only_its_tasks() {
     let mut master = Daemon::master(&fixture, "p");
     fixture.write("large", vec![7; 200_000]);
     fixture.run("submit --array 1-50 --input large 'cksum large # {}'", SOON).ended_with(0);
-    fixture.run("submit --array 1-5 echo {}", SOON).ended_with(0);
+    fixture.run("submit --sandbox --array 1-5 echo {}", SOON).ended_with(0);
     let fault = ReadErrors::start(&master, &stored_file(&master, 200_000));
     let line = format!("worker {} --cores 1 --share none", master.address());
     let _worker = Daemon::mute(&fixture, "w", line);

@@ -22,7 +22,7 @@ fn delivered_outputs_can_be_used_whole_in_part_or_renamed() {
     submit(&fixture, "--output r --output T=300", "echo two > r; echo warm > T=300").ended_with(0);
     master.kill_and_start();
 
-    let options = "--input-from 1:d/=e --input-from 1:d/99=last --input-from 1:r=r1 --input-from 2:r=r2 --input-from 2:T=300";
+    let options = "--sandbox --input-from 1:d/=e --input-from 1:d/99=last --input-from 1:r=r1 --input-from 2:r=r2 --input-from 2:T=300";
     let result = submit(&fixture, options, "ls e | wc -l; cat e/98 last r1 r2 T=300; ls | wc -l")
         .ended_with(0);
     // Task 3 counts 600 files in `e`, prints five files, and counts 5 entries in its directory.

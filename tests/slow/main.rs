@@ -55,6 +55,7 @@ mod retries;
 mod row_requests;
 mod same_as_here;
 mod saved_files;
+mod seen_files;
 mod service;
 mod shared_resources;
 mod sim_vs_real;

@@ -2,7 +2,6 @@
 
 use muster_proto::os_text;
 use muster_proto::text::escape::escape_control;
-use muster_proto::text::shell::single_quote;
 
 /// The syntax in which notes suggest options.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -20,23 +19,6 @@ impl Syntax {
         match self {
             Syntax::CommandLine => ["--in-place", "--sandbox", "--input ."],
             Syntax::Python => ["in_place=True", "sandbox=True", r#"input=".""#],
-        }
-    }
-
-    /// Formats a repeatable option with its quoted values.
-    pub fn option(self, name: &str, values: &[String]) -> String {
-        let values = values.iter().map(|value| printable(value));
-        match self {
-            Syntax::CommandLine => {
-                let with_name = |value: String| {
-                    // Use `=` before a value with a leading dash, which would otherwise be parsed
-                    // as an option.
-                    let separator = if value.starts_with('-') { '=' } else { ' ' };
-                    format!("--{name}{separator}{}", single_quote(&value))
-                };
-                Vec::from_iter(values.map(with_name)).join(" ")
-            }
-            Syntax::Python => format!("{name}s={:?}", Vec::from_iter(values)),
         }
     }
 }

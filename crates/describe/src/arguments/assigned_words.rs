@@ -27,10 +27,6 @@ pub(super) fn assigned_words(
 pub(super) struct ComputedWords {
     /// The words whose parts are all known.
     words: Vec<CommandWord>,
-    /// Globs and operands of file tests (`-f`) that could not be fully expanded, with `*` for each
-    /// unknown part. If their files are not uploaded, the script may silently behave differently
-    /// instead of failing.
-    pub unknown_patterns: Vec<String>,
     /// The variables that are used before the script sets them.
     pub unassigned: BTreeSet<String>,
 }
@@ -49,15 +45,7 @@ pub(super) fn read_computed(script: &Script, placeholder_values: &[Vec<String>])
     let mut loop_variable = None;
     let literal_at = |index: Option<usize>| script.words.get(index?)?.literal();
     for (index, word) in script.words.iter().enumerate() {
-        let expansions = variables.expand_word(word, &[]);
-        let is_file_test_operand =
-            matches!(literal_at(index.checked_sub(1)).as_deref(), Some("-f" | "-e" | "-s" | "-r"));
-        if expansions.is_empty()
-            && word.is_computed
-            && (is_file_test_operand || word.parts.contains(&STAR))
-        {
-            computed.unknown_patterns.extend(variables.pattern_of(word));
-        }
+        let expansions = variables.expand_word(word);
         if word.is_computed {
             let to_word =
                 |parts: &Value| Word { parts: parts.clone(), is_computed: false, ..*word };
@@ -98,22 +86,8 @@ impl KnownVariables<'_> {
         }
     }
 
-    /// Converts `word` to a glob with `*` for each unknown part, for example `$dir/a.fq` to
-    /// `*/a.fq`. Returns `None` if the result does not look like a path.
-    fn pattern_of(&mut self, word: &Word) -> Option<String> {
-        let text = if word.parts.contains(&DOLLAR) {
-            text_of(self.expand_word(word, &[vec![STAR]]).first()?)
-        } else {
-            // The word follows a command substitution, as in `$(dirname x)/*.fq`.
-            format!("*{}", Some(text_of(&word.parts)).filter(|text| text.starts_with('/'))?)
-        };
-        let is_path = text.contains(['.', '/']) && text.contains(char::is_alphanumeric);
-        is_path.then(|| text.replace("**", "*"))
-    }
-
-    /// Returns all expansions of `word`, substituting `fallback` for variables whose value is not
-    /// known.
-    fn expand_word(&mut self, word: &Word, fallback: &[Value]) -> Vec<Value> {
+    /// Returns all expansions of `word`, or none if the value of a variable is not known.
+    fn expand_word(&mut self, word: &Word) -> Vec<Value> {
         if word.is_computed && !word.parts.contains(&DOLLAR) {
             // The word contains a command substitution, which cannot be evaluated.
             return Vec::new();
@@ -123,10 +97,7 @@ impl KnownVariables<'_> {
         while let Some((first, after)) = rest.split_first() {
             rest = after;
             let choices = match *first {
-                DOLLAR if word.is_computed => {
-                    let values = Some(self.read_variable(&mut rest));
-                    values.filter(|values| !values.is_empty()).unwrap_or_else(|| fallback.to_vec())
-                }
+                DOLLAR if word.is_computed => self.read_variable(&mut rest),
                 WordPart::Placeholder(index) => {
                     let values = self.placeholder_values.get(index).into_iter().flatten();
                     values.map(|value| quoted(value)).collect()
@@ -217,7 +188,6 @@ fn name_length(parts: &[WordPart]) -> usize {
 
 /// The `$` that starts a variable. The script parser stores it as a quoted character.
 const DOLLAR: WordPart = WordPart::Quoted('$');
-const STAR: WordPart = WordPart::Bare('*');
 /// The maximum number of values of one word. Files named by further values are not uploaded.
 const VALUES_MAX: usize = 1_000;
 /// Maximum number of characters in a value. A longer value cannot be a path.

@@ -101,11 +101,6 @@ impl CommandPattern {
         self.words.iter().flat_map(|word| word.text.used_positions())
     }
 
-    /// Returns whether the command contains no shell code.
-    pub fn has_no_script(&self) -> bool {
-        self.words.iter().all(|word| word.script.is_none())
-    }
-
     /// Returns whether the command would see the wrong directory name for an argument.
     ///
     /// A file may have a different path in the task's sandbox (`sandbox_row`) than the path that
@@ -116,19 +111,6 @@ impl CommandPattern {
         self.words.iter().any(|word| word.text.loses_directory(row, sandbox_row))
             || row != sandbox_row
                 && self.scripts().any(|(_, script)| script.words.iter().any(is_dirname))
-    }
-
-    /// Returns the file patterns that depend on a value known only at run time, with `*` for that
-    /// value. For example, `[ -f $dir/a.fq ]` gives `*/a.fq`.
-    pub fn unknown_patterns(&self, row: &Row) -> Vec<String> {
-        let computed =
-            self.scripts().filter(|(_, script)| script.words.iter().any(|word| word.is_computed));
-        let patterns = computed.flat_map(|(text, script)| {
-            let values =
-                Vec::from_iter(text.placeholders().map(|placeholder| placeholder.values(row)));
-            read_computed(script, &values).unknown_patterns
-        });
-        patterns.collect()
     }
 
     /// Returns the variables that the command's scripts use and do not set.

@@ -1,9 +1,10 @@
 //! Parses the command of a run. Decides whether it needs a shell, and rewrites its file paths for
 //! the sandbox.
 
+use std::collections::HashSet;
 use std::path::Path;
 
-use muster_history::paths::local_path;
+use muster_history::paths::{local_path, normalize};
 use muster_proto::os_text;
 
 use super::EnsembleSpec;
@@ -51,7 +52,7 @@ impl ParsedCommand {
             // - the string looks like shell code and names no file, or
             // - the string is just `{}`, and the arguments that replace it are shell commands.
             !shell.is_default()
-                || is_shell_line(text) && !entries.contains(text)
+                || is_shell_line(text) && !local_path(text).is_file()
                 || *text == "{}" && has_command_lines(sources)
         });
         let given_pattern = match shell_command {
@@ -74,7 +75,7 @@ impl ParsedCommand {
             unsent_program: None,
         };
         if shell_command.is_none() && spec.map.is_none() {
-            command.rename_files(sources, entries);
+            command.rename_files(spec, sources, entries);
             if !spec.is_verbatim && is_exported_function(&words[0]) {
                 // Only bash can call an exported function. It runs the words as `"$@"`; the second
                 // `bash` is `$0`.
@@ -87,8 +88,18 @@ impl ParsedCommand {
         command
     }
 
-    /// Replaces paths outside the current directory with their sandbox names.
-    fn rename_files(&mut self, sources: &ArgumentSources, entries: &LocalEntries) {
+    /// Replaces paths outside the current directory with their base names, so that declared outputs
+    /// can be named after them. A path stays if the command or an output has its base name.
+    fn rename_files(
+        &mut self,
+        spec: &EnsembleSpec,
+        sources: &ArgumentSources,
+        entries: &LocalEntries,
+    ) {
+        let outputs = spec.options.outputs().map(|output| output.name);
+        let used_names = HashSet::<String>::from_iter(
+            outputs.chain(self.words.iter().map(String::as_str)).map(normalize),
+        );
         for (index, word) in self.words.iter_mut().enumerate() {
             let is_file = !word.starts_with('/')
                 && !PlaceholderText::new(word, sources).has_placeholders()
@@ -101,6 +112,8 @@ impl ParsedCommand {
             } else if is_file
                 && let Ok(sandbox_name) = SandboxName::of(word)
                 && sandbox_name.is_renamed
+                && spec.options.names_results()
+                && !used_names.contains(&sandbox_name.word)
             {
                 let path = std::mem::replace(word, sandbox_name.to_command_word(index == 0));
                 let name = sandbox_name.name;

@@ -140,20 +140,20 @@ impl CheckedOptions {
 
     /// Returns whether the files that a task's command names have yet to be added to it.
     pub fn adds_named_files(&self) -> bool {
-        self.is_sandboxed_program() && self.map_directory.is_none()
+        let is_call = matches!(self.template.command, Command::Call(_));
+        !self.options.in_place && !is_call && self.map_directory.is_none()
     }
 
     /// Returns whether `task` returns every new or changed file, because nothing names its results.
     pub fn returns_unnamed_files(&self, task: &NewTask) -> bool {
-        let is_result =
-            |output: &NewOutput| matches!(output.when, ReturnWhen::Always | ReturnWhen::Success);
-        self.is_sandboxed_program()
+        // A function call declares a file of Muster's own for its return value.
+        let is_result = |output: &NewOutput| {
+            matches!(output.when, ReturnWhen::Always | ReturnWhen::Success)
+                && !output.name.starts_with(".muster-")
+        };
+        !self.options.in_place
             && !self.options.names_results()
             && !task.outputs.iter().any(is_result)
-    }
-
-    fn is_sandboxed_program(&self) -> bool {
-        !self.options.in_place && !matches!(self.template.command, Command::Call(_))
     }
 
     pub fn options(&self) -> &TaskOptions {

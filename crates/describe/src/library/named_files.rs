@@ -37,7 +37,7 @@ impl NewTask {
         let mut outputs = DeclaredOutputs::default();
         self.outputs.iter().for_each(|output| outputs.add(&output.name));
         let words = pattern.shared_words().into_iter();
-        words.filter(|word| word.is_overwritten).for_each(|word| outputs.add(&word.text));
+        words.filter(|word| word.is_overwritten()).for_each(|word| outputs.add(&word.text));
         let declarations = Declarations { outputs: &|| &outputs, inputs: &|| inputs.clone() };
         let finder = CommandFiles::new(LocalEntries::of_current_dir(), excluded.clone());
         for file in finder.shared_files(&pattern, &declarations) {

@@ -56,7 +56,8 @@ impl UnnamedChanges {
             let mut search = Search::new(plan, earlier, command_runs);
             for (&(run, read_at), kept_count) in kept {
                 let part = RunPart { run: earlier.runs[run].number, read_at };
-                let [changed_after, changed_during] = search.compare(&state, run, part)?;
+                let [changed_after, changed_during] =
+                    search.compare(&state, &earlier.runs[run], part)?;
                 changes.older_tasks += if changed_after.is_empty() { 0 } else { *kept_count };
                 changes.since_run.extend(changed_after);
                 changes
@@ -181,18 +182,16 @@ impl<'a> Search<'a> {
     fn compare(
         &mut self,
         state: &Path,
-        run_index: usize,
+        run: &RecordedRun,
         part: RunPart,
     ) -> Result<[Vec<String>; 2], FileError> {
-        let run = &self.earlier.runs[run_index];
         let snapshot = snapshots::read_start(state, part)?;
         if !run.start.is_in_place {
             // Sandboxed tasks have seen the files of the snapshot, whenever they ran.
             let mut seen = snapshot.unwrap_or_default().files;
             seen.retain(|path, stamp| {
                 ![*stamp, MISSING].contains(&snapshots::stamp_at(&run.start.locate(path)))
-                    && !self.named.contains(path)
-                    && self.earlier.writes_to(path).iter().all(|write| write.run < run_index)
+                    && !self.is_known(path)
             });
             return Ok([seen.into_keys().collect(), Vec::new()]);
         }

@@ -159,7 +159,7 @@ fn amended_body(
 /// Such a file must not become an input. The retry would repeat part of the work or, if the file is
 /// a checkpoint, skip the earlier steps.
 ///
-/// If the task uses checkpoints, every file that matches an output counts as written by the task.
+/// If the task uses checkpoints, every file that matches a named output counts as written by the task.
 /// Otherwise, it depends on how the output was declared:
 ///
 /// - `--output state.dat`: `state.dat` always counts.
@@ -171,9 +171,8 @@ fn may_be_task_output(template: &Template, body: &TaskBody, name: &RelPath) -> b
     let is_declared = |output: &OutputFile| output.name == *name;
     outputs.any(|output| {
         output.overlaps(name)
-            && (template.checkpoint
-                || is_declared(output)
-                || !was_input() && !output.is_whole_directory())
+            && !output.is_whole_directory()
+            && (template.checkpoint || is_declared(output) || !was_input())
     })
 }
 
