@@ -398,11 +398,13 @@ fn relative_pattern(pattern: &str) -> String {
 /// Resets the settings that are ignored when deciding whether two tasks are the same. Task digests
 /// and deduplication keys are computed from the result.
 ///
-/// `prefers_bash` is ignored so that tasks still match those from releases without that field.
+/// `prefers_bash` and `umask` are ignored so that tasks still match those from releases without
+/// these fields.
 pub fn identity_of(template: &Template) -> Template {
     Template {
         exported: ExportedVariables::default(),
         prefers_bash: false,
+        umask: None,
         excluded: Vec::new(),
         failure_limit: None,
         time_need: None,

@@ -10,7 +10,6 @@ mod for_later_attempts;
 mod link_chains;
 mod linked_directory;
 mod links;
-mod undeclared_files;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ffi::{CStr, OsStr};
@@ -25,7 +24,7 @@ use std::path::{Path, PathBuf};
 use muster_proto::limits::{
     FILES_PER_TASK_MAX, LISTED_BYTES_MAX, LISTED_FILES_MAX, SEPARATE_FILES_MAX,
 };
-use muster_proto::outcome::{DroppedFile, ReturnedFile};
+use muster_proto::outcome::{DroppedFile, OutputModes, ReturnedFile};
 use muster_proto::task::{
     FileAttributes, FileRef, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
 };
@@ -41,6 +40,7 @@ use super::checkpoint::SavedFiles;
 use super::direct_files::move_output;
 use super::message::{ExecutionSpec, ExitReason, MissingOutput, MissingReason};
 use super::pack::OutputPack;
+use super::place_inputs::directory_mode;
 use super::staged_files::StagedFiles;
 
 /// The sandbox to collect outputs from, and the store that receives them.
@@ -49,23 +49,21 @@ pub(super) struct OutputSources<'a> {
     pub store: &'a ContentStore,
     /// The working directory of the task.
     pub work: BorrowedFd<'a>,
-    /// Whether the working directory is known to be empty.
-    pub is_empty: bool,
     /// The directory of the worker slot that ran the task. The pack is written there.
     pub slot: BorrowedFd<'a>,
     /// The files that were put into the sandbox before the program started, such as its inputs.
     pub staged: &'a StagedFiles,
-    pub umask: Mode,
 }
 
 /// The outputs that were found in an execution's sandbox.
 pub(super) struct CollectedOutputs {
     /// The outputs in declaration order, sorted by name within a declaration. The pack comes last.
     pub outputs: Vec<ReturnedFile>,
-    /// Files that exist but are not returned, such as pipes and undeclared files.
+    /// Files that exist but are not returned, such as pipes.
     pub dropped: Vec<DroppedFile>,
     /// Declared outputs that could not be collected.
     pub missing: Vec<MissingOutput>,
+    pub modes: OutputModes,
 }
 
 /// Collects the outputs that `execution` declares. `reason` says how the execution ended. If
@@ -86,12 +84,14 @@ pub(super) fn collect(
         direct_dir: (execution.direct_dir())
             .filter(|_| has_succeeded && execution.checkpoint.is_none()),
         excluded: ExcludedPaths::new(&execution.excluded_paths),
+        directory_mode: directory_mode(execution),
         bytes_left: execution.output_bytes_max,
         search_steps_left: SEARCH_STEPS_MAX,
         name_bytes: 0,
         outputs: Vec::new(),
         dropped: Vec::new(),
         missing: Vec::new(),
+        modes: OutputModes::Exact,
         collected_names: HashSet::new(),
         links: Vec::new(),
         unsearched_links: Vec::new(),
@@ -114,13 +114,6 @@ pub(super) fn collect(
         // Dependent tasks need whole output directories, including any unmodified inputs in them.
         collector.collect_unchanged(execution)?;
     }
-    if has_succeeded && !sources.is_empty {
-        // Undeclared files only cause a warning, so ignore errors and stay within the result's file
-        // limit.
-        let undeclared_files = collector.find_undeclared_files(execution).unwrap_or_default();
-        let entries_left = FILES_PER_TASK_MAX.saturating_sub(collector.listed_count());
-        collector.dropped.extend(undeclared_files.into_iter().take(entries_left));
-    }
     if let Some(files) = saved {
         match collector.collect_snapshot_files(execution, has_succeeded, files) {
             Err(_) if files.is_provisional => *saved = None,
@@ -131,6 +124,7 @@ pub(super) fn collect(
         outputs: collector.outputs,
         dropped: collector.dropped,
         missing: collector.missing,
+        modes: collector.modes,
     })
 }
 
@@ -174,6 +168,8 @@ struct Collector<'a> {
     direct_dir: Option<&'a Path>,
     /// The paths that are excluded from `--output .`.
     excluded: ExcludedPaths,
+    /// The mode of a new directory, which the user gets without an entry in the pack.
+    directory_mode: Mode,
     bytes_left: u64,
     search_steps_left: u64,
     /// The total length of the names of the files that are returned separately.
@@ -181,6 +177,7 @@ struct Collector<'a> {
     outputs: Vec<ReturnedFile>,
     dropped: Vec<DroppedFile>,
     missing: Vec<MissingOutput>,
+    modes: OutputModes,
     /// The names of all entries collected so far.
     collected_names: HashSet<RelPath>,
     /// Symbolic links, which are collected after all other entries.
@@ -252,29 +249,53 @@ impl Collector<'_> {
             Ok(EntryKind::Unchanged) => {
                 return self.record_missing(name.as_str(), MissingReason::Unchanged, output);
             }
+            Err(MissingReason::Absent) if output.is_whole_directory() => {
+                may_cover_inputs = true;
+                self.collect_directory(None, output, &mut pending_dirs)?;
+            }
             Err(MissingReason::Absent) if glob::is_pattern(name.as_str()) => {
                 may_cover_inputs = self.collect_matches(output, &mut pending_dirs)?;
             }
             Err(reason) => self.record_missing(name.as_str(), reason, output)?,
         }
         while let Some(name) = pending_dirs.pop() {
-            let dir = match self.open_subdirectory(name.as_str()) {
-                Ok(dir) => dir,
-                Err(reason) => {
-                    self.record_missing(name.as_str(), reason, output)?;
-                    continue;
-                }
-            };
-            let names = self.list_directory(dir.as_fd(), name.as_str())?;
-            if names.is_empty() || self.has_restricted_permissions(&name, dir.as_fd(), output) {
-                self.add_directory(&name, dir.as_fd(), output)?;
-            }
-            self.collect_entries(dir.as_fd(), name.as_str(), names, output, &mut pending_dirs)?;
+            self.collect_directory(Some(&name), output, &mut pending_dirs)?;
         }
         if may_cover_inputs && self.collected_names.len() + self.links.len() == found_before {
             self.record_missing(name.as_str(), MissingReason::Unchanged, output)?;
         }
         Ok(())
+    }
+
+    /// Collects the entries of the directory `name`, or else of the working directory. Appends
+    /// subdirectories to `pending_dirs`.
+    fn collect_directory(
+        &mut self,
+        name: Option<&RelPath>,
+        output: &OutputFile,
+        pending_dirs: &mut Vec<RelPath>,
+    ) -> Result<(), ExitReason> {
+        let path = name.map_or("", RelPath::as_str);
+        let dir = match self.open_subdirectory(path) {
+            Ok(dir) => dir,
+            Err(reason) => {
+                return self.record_missing(name.unwrap_or(&output.name).as_str(), reason, output);
+            }
+        };
+        let stat = rustix::fs::fstat(&dir).map_err(|error| store_failure(path, &error.into()))?;
+        // Only `--output .` has no use for the unchanged inputs.
+        let find_touched = || self.sources.staged.touched_names(&os_text::decode(path), &stat);
+        let touched = output.is_whole_directory().then(find_touched).flatten();
+        let names = match touched {
+            Some(names) => (names.iter())
+                .map(|name| os_text::encode_except(name, char::is_control).into_owned())
+                .collect(),
+            None => self.list_directory(dir.as_fd(), path)?,
+        };
+        if let Some(name) = name {
+            self.add_directory(name, &stat, names.is_empty(), output)?;
+        }
+        self.collect_entries(dir.as_fd(), path, names, output, pending_dirs)
     }
 
     /// Collects the entries that match a pattern, and appends matching directories to
@@ -326,7 +347,7 @@ impl Collector<'_> {
         let full_name =
             |path: &[u8]| format!("{base_name}/{}", os_text::encode_except(path, char::is_control));
         let add_link = |path: Vec<u8>| {
-            if self.unsearched_links.len() < UNDECLARED_SCANNED_MAX {
+            if self.unsearched_links.len() < UNSEARCHED_LINKS_MAX {
                 self.unsearched_links
                     .extend(RelPath::new(full_name(&path).trim_start_matches('/')));
             }
@@ -350,54 +371,42 @@ impl Collector<'_> {
         }
     }
 
-    /// Returns whether the task created this directory with stricter permissions than the default:
-    /// the owner has full access, but the group or others lack a read or search bit that the umask
-    /// allows.
-    fn has_restricted_permissions(
-        &self,
-        name: &RelPath,
-        dir: BorrowedFd<'_>,
-        output: &OutputFile,
-    ) -> bool {
-        let default_bits = 0o055 & !self.sources.umask.as_raw_mode();
-        let is_restricted = |stat: Stat| {
-            stat.st_mode & 0o700 == 0o700 && stat.st_mode & default_bits != default_bits
-        };
-        output.location != OutputLocation::Site
-            && rustix::fs::fstat(dir).is_ok_and(is_restricted)
-            && !self.sources.staged.contains(&name.as_bytes())
-    }
-
-    /// Collects a directory that needs an entry of its own, because it is empty or has restricted
-    /// permissions.
+    /// Collects a directory if it needs an entry of its own: if it is empty, or if its mode is not
+    /// the mode that it had as an input or that a new directory gets.
     fn add_directory(
         &mut self,
         name: &RelPath,
-        dir: BorrowedFd<'_>,
+        stat: &Stat,
+        is_empty: bool,
         output: &OutputFile,
     ) -> Result<(), ExitReason> {
         let bytes = name.as_bytes();
-        let prefix = format!("{name}/");
-        // The directory needs no entry if files below it have already been collected.
-        let had_outputs = self
-            .collected_names
-            .iter()
-            .any(|collected_name| collected_name.as_str().starts_with(&prefix));
-        if had_outputs {
+        let staged_mode = self.sources.staged.mode_of(&bytes);
+        let staged_mode = staged_mode.filter(|mode| FileType::from_raw_mode(*mode).is_dir());
+        let expected_mode = staged_mode.unwrap_or(self.directory_mode.as_raw_mode());
+        let stays_at_site = output.location == OutputLocation::Site;
+        if stays_at_site || (expected_mode ^ stat.st_mode) & 0o777 == 0 {
+            let prefix = format!("{name}/");
+            // The directory needs no entry if files below it have already been collected.
+            if !is_empty
+                || self.collected_names.iter().any(|name| name.as_str().starts_with(&prefix))
+            {
+                return Ok(());
+            }
+            if stays_at_site || staged_mode.is_some() {
+                // The user does not receive this directory, but dependent tasks need it, so record
+                // it like an unchanged input. `--output .` passes no unchanged inputs on.
+                if !output.is_whole_directory() {
+                    self.unchanged_inputs.push((name.clone(), output.location));
+                }
+                return Ok(());
+            }
+        }
+        if !self.collected_names.insert(name.clone()) {
             return Ok(());
         }
-        if output.location == OutputLocation::Site || self.sources.staged.contains(&bytes) {
-            // The user does not receive this directory, but dependent tasks need it, so record it
-            // like an unchanged input. The exception is `--output .` (`is_whole_directory`), which
-            // never passes unchanged inputs on to dependent tasks.
-            self.unchanged_inputs
-                .extend((!output.is_whole_directory()).then(|| (name.clone(), output.location)));
-            return Ok(());
-        }
-        let result = rustix::fs::fstat(dir)
-            .map_err(io::Error::from)
-            .and_then(|stat| self.pack.add_directory(&bytes, self.attributes_of(&stat)));
-        self.collected_names.insert(name.clone());
+        self.note_mode(name, stat);
+        let result = self.pack.add_directory(&bytes, attributes_of(stat));
         result.map_err(|error| store_failure(name.as_str(), &error))
     }
 
@@ -434,6 +443,8 @@ impl Collector<'_> {
                     output: output.clone(),
                     is_declared_by_name: false,
                 }),
+                // The task has deleted this entry.
+                Err(MissingReason::Absent) if output.is_whole_directory() => {}
                 Err(MissingReason::SpecialFile) => {
                     self.collected_names.insert(name.clone());
                     self.dropped.push(DroppedFile::special(name));
@@ -531,6 +542,7 @@ impl Collector<'_> {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         self.bytes_left -= bytes;
+        self.note_mode(name, stat);
         make_writable(dir)?;
         if is_separate {
             let direct_dir = self.direct_dir.filter(|_| !output.location.is_at_site());
@@ -543,12 +555,12 @@ impl Collector<'_> {
             self.name_bytes += name.as_str().len();
             self.outputs.push(ReturnedFile {
                 direct_number: direct.and_then(|moved| std::num::NonZeroU64::new(moved.number)),
-                ..self.to_returned_file(name, FileRef { digest, bytes }, stat, output)
+                ..to_returned_file(name, FileRef { digest, bytes }, stat, output)
             });
         } else {
             let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
             let file = File::from(rustix::fs::openat(dir, file_name, flags, Mode::empty())?);
-            let attributes = self.attributes_of(stat);
+            let attributes = attributes_of(stat);
             self.pack.add_file(&name.as_bytes(), attributes, bytes, file)?;
             rustix::fs::unlinkat(dir, file_name, AtFlags::empty())?;
         }
@@ -556,33 +568,16 @@ impl Collector<'_> {
         Ok(())
     }
 
+    /// Records whether the output `name` is an input whose mode has changed.
+    fn note_mode(&mut self, name: &RelPath, stat: &Stat) {
+        if self.sources.staged.mode_of(&name.as_bytes()).is_some_and(|mode| mode != stat.st_mode) {
+            self.modes = OutputModes::ChangedInputs;
+        }
+    }
+
     /// Returns the number of files listed in the result so far.
     fn listed_count(&self) -> usize {
         self.outputs.len() + self.dropped.len()
-    }
-
-    fn to_returned_file(
-        &self,
-        name: &RelPath,
-        file: FileRef,
-        stat: &Stat,
-        output: &OutputFile,
-    ) -> ReturnedFile {
-        let attributes = self.attributes_of(stat);
-        ReturnedFile::new(name.clone(), file, output.location).with_attributes(attributes)
-    }
-
-    /// Returns the attributes of an output. If the file has the default permissions for the task's
-    /// umask, the mode is reported as 666 or 777. The user's own umask is then applied on delivery.
-    fn attributes_of(&self, stat: &Stat) -> FileAttributes {
-        let mode = stat.st_mode & 0o777;
-        let umask = self.sources.umask.as_raw_mode();
-        let is_default = |default: &u32| mode == default & !umask;
-        let whole_seconds_ns = stat.st_mtime.saturating_mul(1_000_000_000);
-        FileAttributes {
-            mode: [0o666, 0o777].into_iter().find(is_default).unwrap_or(mode) as u16,
-            modified_ns: whole_seconds_ns.saturating_add(stat.st_mtime_nsec as i64),
-        }
     }
 
     fn finish_pack(&mut self) -> Result<(), ExitReason> {
@@ -661,6 +656,23 @@ impl Collector<'_> {
     }
 }
 
+fn to_returned_file(
+    name: &RelPath,
+    file: FileRef,
+    stat: &Stat,
+    output: &OutputFile,
+) -> ReturnedFile {
+    ReturnedFile::new(name.clone(), file, output.location).with_attributes(attributes_of(stat))
+}
+
+fn attributes_of(stat: &Stat) -> FileAttributes {
+    let whole_seconds_ns = stat.st_mtime.saturating_mul(1_000_000_000);
+    FileAttributes {
+        mode: (stat.st_mode & 0o777) as u16,
+        modified_ns: whole_seconds_ns.saturating_add(stat.st_mtime_nsec as i64),
+    }
+}
+
 /// Restores write permission on a directory, so that files can be moved out of it.
 fn make_writable(dir: BorrowedFd<'_>) -> io::Result<()> {
     let mode = Mode::from_raw_mode(rustix::fs::fstat(dir)?.st_mode);
@@ -701,9 +713,9 @@ fn is_same_file(a: &Stat, b: &Stat) -> bool {
 const PACKED_BYTES_MAX: u64 = 1 << 20;
 /// The maximum number of entries in one directory, or of matches of one pattern.
 const DIRECTORY_ENTRIES_MAX: usize = 1 << 20;
-/// The maximum number of undeclared files to report.
-const UNDECLARED_REPORTED_MAX: usize = 4;
-/// The maximum number of entries to inspect when looking for undeclared files.
-const UNDECLARED_SCANNED_MAX: usize = 1_000;
+/// The maximum number of symbolic links to report that a pattern did not follow.
+const REPORTED_LINKS_MAX: usize = 4;
+/// The maximum number of symbolic links to consider for that report.
+const UNSEARCHED_LINKS_MAX: usize = 1_000;
 /// The name under which the archive of outputs is returned.
 const PACK_NAME: &str = "outputs.tar";

@@ -31,7 +31,7 @@ pub(super) fn place_input(direct_dir: &Path, input: &DirectInput) -> Result<(), 
     let copy = DirectInput::path(direct_dir, input.number);
     let name = path_of(&input.name);
     let move_result = fs::rename(&copy, &name).or_else(|_| {
-        // Fall back to copying, because files cannot be renamed into an overlay mount.
+        // The sandbox may be on another file system.
         let metadata = copy.metadata()?;
         // `copy_input` checks its source's ctime, so give it the ctime of the prepared copy.
         let changed_ns = muster_store::direct_copy::changed_ns(&metadata);

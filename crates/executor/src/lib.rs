@@ -29,7 +29,7 @@
 //! - A *slot* runs one task at a time. Its *sandbox* is the tasks' working directory.
 //! - A *function server* is a long-lived process in a slot that handles one function call after
 //!   another. Each call is one execution.
-//! - A *tree* is a large input directory that is unpacked once and reused by later executions.
+//! - A *tree* is a large input directory that is unpacked once for all slots of a worker.
 //! - The *pack* is a tar archive of the outputs that are not returned as separate files.
 //! - A checkpoint is a *snapshot* of an interrupted task's files and output streams, from which the
 //!   task's next attempt continues.
@@ -39,8 +39,8 @@
 //! # Where to change what
 //!
 //! - Which files a task sees: `sandbox.rs`, `place_inputs.rs`, `layer.rs` and `in_place.rs`.
-//! - Input directories that are unpacked once: `input_tree.rs`, `shared_trees.rs` and
-//!   `slot_trees.rs`.
+//! - Inputs that stay in the sandbox for the next task: `reused_inputs.rs` and `reused_entries.rs`.
+//! - Input directories that the slots share: `input_tree.rs` and `shared_trees.rs`.
 //! - Starting the program: `start_program.rs` and `line_shell.rs`. For Python calls, see
 //!   `function_server.rs`.
 //! - Disk limits: `disk_quota.rs`.
@@ -50,6 +50,7 @@
 //! - Which files a task may access: `file_access.rs`. The options are in
 //!   `crates/deploy/src/task_protection.rs`.
 
+mod change_watch;
 mod checkpoint;
 mod clean_mark;
 mod collect_outputs;
@@ -75,19 +76,20 @@ mod pack;
 mod pipelines;
 mod place_inputs;
 mod place_overlays;
-mod private_copies;
 mod process_starter;
 mod process_tree;
 mod result_log;
+mod reused_entries;
+mod reused_inputs;
 mod running_program;
 mod sandbox;
 mod second_name;
 mod shared_trees;
 mod short_link;
 mod slot_supervisor;
-mod slot_trees;
 mod software;
 mod space_watch;
+mod spare_sandboxes;
 mod staged_files;
 mod start_program;
 mod stream_pipe;

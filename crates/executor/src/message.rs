@@ -13,13 +13,15 @@ use std::sync::Arc;
 
 use muster_proto::limits::{OUTPUT_BYTES_MAX, SANDBOX_FILES_MAX, TAIL_BYTES_MAX};
 use muster_proto::outcome::{
-    ArchiveFault, CapturedStream, DroppedFile, Interruption, LowerLimit, Resource, ReturnedFile,
+    ArchiveFault, CapturedStream, DroppedFile, Interruption, LowerLimit, OutputModes, Resource,
+    ReturnedFile,
 };
 use muster_proto::task::{
     Argv, Checkpoint, DirectInput, InPlace, InputFile, MadeInput, OutputFile,
 };
 use muster_proto::{Digest, RelPath, Span};
 use muster_store::content::EntryLocation;
+use rustix::fs::Mode;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -178,6 +180,8 @@ pub struct SharedSpec {
     pub keep_failed: Option<Span>,
     /// Whether `sh -c` commands run in bash, if bash is installed.
     pub prefers_bash: bool,
+    /// The executions' umask. The supervisor fills in the worker's umask if the task has none.
+    pub umask: Option<u16>,
     /// The cores that each execution requests, in thousandths.
     pub cores_milli: u32,
     /// The CPUs that the executions may use. An empty list allows all CPUs.
@@ -239,6 +243,10 @@ impl ExecutionSpec {
         if self.argv.is_empty() { &self.shared.argv } else { &self.argv }
     }
 
+    pub(super) fn umask(&self) -> Mode {
+        Mode::from_raw_mode(self.shared.umask.unwrap_or(0o022).into())
+    }
+
     /// Returns the directory for direct inputs and outputs.
     pub(super) fn direct_dir(&self) -> Option<&Path> {
         let bytes = self.shared.direct_dir.as_deref()?;
@@ -282,7 +290,7 @@ pub struct FinishedExecution {
     pub stderr: CapturedStream,
     /// The collected outputs in declaration order, sorted by name within a pattern or directory.
     pub outputs: Vec<ReturnedFile>,
-    /// A sample of the files that the execution wrote but that were not collected.
+    /// The outputs that cannot be returned, such as pipes.
     pub dropped_files: Vec<DroppedFile>,
     /// The resource limits that are lower on the worker's host than in the user's shell. Set only
     /// for an execution in the user's directory.
@@ -299,6 +307,8 @@ pub struct FinishedExecution {
     pub ran_in_bash: bool,
     /// The names of some processes that outlived the program, and were killed.
     pub killed_processes: Vec<String>,
+    /// The default if there are no outputs, which keeps the result small.
+    pub output_modes: OutputModes,
 }
 
 impl FinishedExecution {
@@ -336,6 +346,7 @@ impl FinishedExecution {
             interruption: None,
             ran_in_bash: false,
             killed_processes: Vec::new(),
+            output_modes: OutputModes::default(),
         }
     }
 }

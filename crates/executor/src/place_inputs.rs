@@ -1,10 +1,9 @@
 //! Places the inputs of an execution in the sandbox.
 //!
-//! Most inputs come from the worker's content store. Small files are copied. Large files may be
-//! hard-linked or provided by an overlay mount, so this module also checks after the execution
-//! whether the task has overwritten any of them in the store.
+//! Most inputs come from the worker's content store. The user's files and archives are placed by
+//! `reused_inputs.rs`. A large file without attributes may be hard-linked, so this module also
+//! checks after the execution whether the task has overwritten any such file in the store.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -13,23 +12,24 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
-use muster_proto::task::{FileAttributes, FileRef, InputFile, InputKind, MadeInput};
-use muster_proto::{Digest, HERE, RelPath};
+use muster_proto::outcome::ArchiveFault;
+use muster_proto::task::{FileAttributes, InputFile, InputKind, MadeInput};
+use muster_proto::{Digest, RelPath};
 use muster_store::content::{
     COPIED_BYTES_MAX, CheckoutMode, ContentError, ContentStore, ExclusiveLink, FileUse, Stamp,
     mtime_only_timestamps,
 };
+use muster_store::open_within::open_within;
 use muster_store::remove_tree;
-use rustix::fs::{AtFlags, CWD, FileType, Mode};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 
-use super::input_tree::InputTree;
-use super::layer::OverlayInputs;
+use super::layer::Mounts;
 use super::message::{ExecutionSpec, ExitReason};
 use super::place_overlays::{StagedOverlay, place_overlays};
-use super::private_copies::PrivateCopies;
+use super::reused_entries::Origin;
+use super::reused_inputs::{Placement, SandboxLayout, sandbox_failure};
 use super::sandbox::Sandbox;
-use super::slot_trees::TreeDirectories;
 use super::unpack::{DirectoryAttributes, Selection, UnpackError, Unpacked, Unpacker};
 use super::{collect_outputs, direct_files};
 
@@ -48,8 +48,9 @@ pub(super) struct StoreLinks {
     shared_links: BTreeMap<ObjectKey, Option<Stamp>>,
     /// Files to which only this execution has links.
     exclusive_links: BTreeMap<ObjectKey, ExclusiveLink>,
-    /// Files that a task has overwritten through an exclusive link. Later tasks get copies instead.
-    overwritten: BTreeSet<Digest>,
+    /// Files that a task has overwritten through an exclusive link, or that had no exclusive link
+    /// to give. Later tasks get copies instead.
+    copied: BTreeSet<Digest>,
 }
 
 impl StoreLinks {
@@ -85,94 +86,166 @@ pub(super) fn unpacking_failure(
 
 impl Sandbox {
     /// Places the inputs of `execution`, and creates the parent directories of its inputs and
-    /// outputs. `umask` is the task's umask.
+    /// outputs.
     pub fn stage_inputs(
         &mut self,
         store: &ContentStore,
         execution: &ExecutionSpec,
-        umask: Mode,
     ) -> Result<(), ExitReason> {
-        let execution = &*mask_made_input_modes(execution, umask);
-        self.private_copies.iter_mut().for_each(PrivateCopies::begin_execution);
-        self.store_links.shared_links.clear();
-        self.staged.clear();
-        // Nest the working directory, so that inputs such as `../a` stay inside the sandbox.
-        let work_depth = execution.inputs.iter().map(|input| input.name.levels_up()).max();
-        let work_depth = work_depth.unwrap_or(0);
-        let mounted_inputs = self.mount_layer(store, execution, work_depth)?;
-        let current_dir = || RelPath::new(HERE).expect("the directory itself is a path");
-        (self.enter(work_depth)).map_err(|error| staging_failure(&current_dir(), &error))?;
-        let trees = InputTree::find_all(execution);
-        let is_outside_trees = |input: &&InputFile| !trees.iter().any(|tree| tree.contains(input));
-        let inputs = execution.inputs.iter().filter(is_outside_trees);
-        let is_archive = |input: &&InputFile| input.kind == InputKind::Archive;
-        for input in inputs.clone().filter(|input| !is_archive(input)) {
-            let result = self.create_parents(&input.name);
-            result
-                .and_then(|()| self.place_input(store, execution, input, mounted_inputs))
-                .map_err(|error| staging_failure(&input.name, &error))?;
+        self.is_in_use = true;
+        let mounts = self.mounts;
+        let has_old_inputs = self.staged.reused.entries.is_reusable();
+        let mut result = self.place_inputs(store, execution);
+        let is_short_of_space = result == Err(ExitReason::NoSpace);
+        if result.is_err() && (has_old_inputs || is_short_of_space || self.mounts != mounts) {
+            // An earlier task's inputs were in the way, or the overlay could not be mounted.
+            self.discard_inputs().map_err(sandbox_failure)?;
+            if is_short_of_space || self.mounts != mounts {
+                self.drop_idle_copies().map_err(sandbox_failure)?;
+            }
+            result = self.place_inputs(store, execution);
         }
-        self.place_direct_inputs(execution)?;
-        let slot = self.slot.as_fd();
-        let work = self.work_dir.as_fd();
-        for tree in trees.iter().filter(|_| !mounted_inputs.has_trees) {
-            let places = TreeDirectories { slot, work };
-            (self.slot_trees).place(store, execution, tree, places, &mut self.staged)?;
+        if result.is_err() {
+            self.staged.reused.clear();
         }
-        // Unpack archives last, so that no input is written through a symbolic link from an
-        // archive.
-        let mut unpacked = Vec::new();
-        // Skip the archive entries whose paths belong to inputs that other tasks have made.
-        let made_names =
-            BTreeSet::from_iter(execution.made_inputs.iter().map(|made| made.name.as_str()));
-        let is_from_other_task = |name: &RelPath| {
-            let name = name.as_str();
-            let mut ancestors = name.match_indices('/').map(|(index, _)| &name[..index]);
-            made_names.contains(name)
-                || made_names.contains(HERE)
-                || ancestors.any(|ancestor| made_names.contains(ancestor))
-        };
-        for input in inputs.clone().filter(is_archive) {
-            unpacked.push(self.unpack_archive(store, execution, input, &|name| {
-                (!is_from_other_task(&name)).then_some(name)
-            })?);
-        }
-        unpacked.extend(self.place_made_inputs(store, execution, umask)?);
-        let outputs = execution.outputs.iter();
-        for output in outputs.filter(|output| output.name.levels_up() == 0) {
-            self.create_parents(&muster_store::glob::name_to_prepare(output))
-                .map_err(|error| staging_failure(&output.name, &error))?;
-        }
-        let names = inputs.map(|input| &input.name);
-        for name in names.chain(unpacked.iter().flat_map(|unpacked| &unpacked.names)) {
-            self.staged.record(self.work_dir.as_fd(), &name.as_bytes());
-        }
-        // Set directory attributes last, innermost first, because adding an entry changes a
-        // directory's modification time.
-        let directories = unpacked.iter().flat_map(|unpacked| &unpacked.directories);
-        for directory in directories.rev() {
-            directory
-                .apply(self.work_dir.as_fd())
-                .map_err(|error| staging_failure(&directory.name, &error))?;
-        }
+        result?;
         match &execution.checkpoint {
             Some(spec) => self.restore(store, execution, &spec.previous),
             None => Ok(()),
         }
     }
 
-    /// Places the inputs that come directly from a `muster` command on this host, bypassing the
-    /// store.
-    fn place_direct_inputs(&mut self, execution: &ExecutionSpec) -> Result<(), ExitReason> {
+    fn discard_inputs(&mut self) -> io::Result<()> {
+        self.store_links.release();
+        self.enter(0)?;
+        self.remove_contents()
+    }
+
+    fn place_inputs(
+        &mut self,
+        store: &ContentStore,
+        execution: &ExecutionSpec,
+    ) -> Result<(), ExitReason> {
+        self.store_links.shared_links.clear();
+        self.staged.clear();
+        let layout = SandboxLayout::of(execution);
+        let can_mount = self.mounts != Mounts::None;
+        let trees = if can_mount { execution.shareable_trees() } else { Vec::new() };
+        let may_link = can_mount && execution.shareable_bytes(&trees) > 0;
+        let trees = self.open_trees(store, execution, &trees, layout)?;
+        let inputs = execution.inputs.iter().filter(|input| {
+            input.kind != InputKind::Archive
+                || trees.iter().all(|tree| *tree.name != *input.name.as_bytes())
+        });
+        // These files are moved to their final paths, so they cannot stay for the next task.
+        let merged = execution.made_inputs.iter().filter(|made| made.overlay.is_some());
+        let merged =
+            BTreeSet::from_iter(merged.flat_map(|made| &made.files).map(|file| &file.name));
+        let (reused, others): (Vec<&InputFile>, Vec<&InputFile>) =
+            inputs.partition(|input| match input.kind {
+                InputKind::Archive => true,
+                InputKind::File(_) => !merged.contains(&input.name),
+                InputKind::Data | InputKind::Program => {
+                    self.store_links.copied.contains(&input.file.digest)
+                        && !merged.contains(&input.name)
+                }
+            });
+        self.prepare_for(execution, &reused, layout).map_err(sandbox_failure)?;
+        let root = self.root.as_fd();
+        let work = self.work_dir.as_fd();
+        let placement = Placement { store, execution, inputs: &reused, root, work, may_link };
+        self.staged.reused.update(&placement)?;
+        self.place_other_inputs(store, execution, &others)?;
+        if may_link && (!trees.is_empty() || self.staged.reused.has_links()) {
+            self.mount_layer(trees).map_err(sandbox_failure)?;
+        }
+        Ok(())
+    }
+
+    /// Enters a sandbox in which all inputs are unchanged and have this `layout`.
+    fn prepare_for(
+        &mut self,
+        execution: &ExecutionSpec,
+        inputs: &[&InputFile],
+        layout: SandboxLayout,
+    ) -> io::Result<()> {
+        if self.staged.reused.entries.is_watched() {
+            // A function server, or another slot's write to a linked file, may have caused changes.
+            self.undo_changes()?;
+        }
+        // A function server stays in the directory in which it was started.
+        if execution.call.is_none() {
+            self.choose_sandbox(inputs, layout)?;
+        }
+        let reused = &self.staged.reused;
+        if reused.entries.is_reusable() && (reused.layout != layout || inputs.is_empty()) {
+            self.remove_contents()?;
+        }
+        self.staged.reused.layout = layout;
+        self.enter(layout.work_depth)
+    }
+
+    /// Places the inputs that are not reused, and prepares the directories of the outputs. They are
+    /// removed after the task, like the task's own changes.
+    fn place_other_inputs(
+        &mut self,
+        store: &ContentStore,
+        execution: &ExecutionSpec,
+        inputs: &[&InputFile],
+    ) -> Result<(), ExitReason> {
+        for input in inputs {
+            let to_exit_reason = |error| staging_failure(&input.name, &error);
+            if self.make_way(execution, &input.name).map_err(to_exit_reason)? {
+                self.place_input(store, execution, input).map_err(to_exit_reason)?;
+                self.staged.record(self.work_dir.as_fd(), &input.name.as_bytes());
+            }
+        }
+        // These inputs come directly from a `muster` command on this host, bypassing the store.
         for input in &execution.direct_inputs {
             let dir = execution.direct_dir();
             let dir = dir.ok_or_else(|| ExitReason::InputMissing(input.name.clone()))?;
-            (self.create_parents(&input.name))
-                .map_err(|error| staging_failure(&input.name, &error))?;
-            direct_files::place_input(dir, input)?;
-            (self.staged).record(self.work_dir.as_fd(), &input.name.as_bytes());
+            let has_way = self.make_way(execution, &input.name);
+            if has_way.map_err(|error| staging_failure(&input.name, &error))? {
+                direct_files::place_input(dir, input)?;
+                self.staged.record(self.work_dir.as_fd(), &input.name.as_bytes());
+            }
+        }
+        if !execution.made_inputs.is_empty() {
+            self.staged.reused.unlock_all(self.root.as_fd()).map_err(sandbox_failure)?;
+        }
+        let unpacked = self.place_made_inputs(store, execution)?;
+        let root = self.root.as_fd();
+        let work = self.work_dir.as_fd();
+        let reused = &mut self.staged.reused;
+        for output in execution.outputs.iter().filter(|output| output.name.levels_up() == 0) {
+            let name = muster_store::glob::name_to_prepare(output);
+            (reused.entries.unlock_parents(root, &reused.path_of(&name)))
+                .and_then(|()| create_parents(work, &name, execution))
+                .map_err(|error| staging_failure(&output.name, &error))?;
+        }
+        reused.finish(root).map_err(sandbox_failure)?;
+        // Set directory attributes last, innermost first, because adding an entry changes a
+        // directory's modification time.
+        for directory in unpacked.iter().flat_map(|unpacked| &unpacked.directories).rev() {
+            directory.apply(work).map_err(|error| staging_failure(&directory.name, &error))?;
+        }
+        for name in unpacked.iter().flat_map(|unpacked| &unpacked.names) {
+            self.staged.record(work, &name.as_bytes());
         }
         Ok(())
+    }
+
+    /// Prepares the directories of the input `name`. Returns false if an archive provides the file.
+    fn make_way(&mut self, execution: &ExecutionSpec, name: &RelPath) -> io::Result<bool> {
+        let reused = &mut self.staged.reused;
+        let path = reused.path_of(name);
+        let entry = reused.entries.get(&path);
+        if entry.is_some_and(|entry| entry.origin == Origin::Archive && !entry.stamp.is_directory())
+        {
+            return Ok(false);
+        }
+        reused.entries.unlock_parents(self.root.as_fd(), &path)?;
+        create_input_parents(self.work_dir.as_fd(), name, execution)
     }
 
     /// Finishes placing the inputs that other tasks have made. A task returns its small outputs in
@@ -184,13 +257,11 @@ impl Sandbox {
         &self,
         store: &ContentStore,
         execution: &ExecutionSpec,
-        umask: Mode,
     ) -> Result<Vec<Unpacked>, ExitReason> {
         let mut placed = Vec::new();
         let mut overlays = Vec::new();
         for made in &execution.made_inputs {
-            let mut unpacked =
-                self.unpack_made_input(store, execution, made, umask)?.unwrap_or_default();
+            let mut unpacked = self.unpack_made_input(store, execution, made)?.unwrap_or_default();
             if let Some(overlay) = &made.overlay {
                 unpacked.names.extend(made.files.iter().map(|file| file.name.clone()));
                 overlays.push(StagedOverlay {
@@ -209,7 +280,7 @@ impl Sandbox {
                 .map_err(|_| ExitReason::InputMissing(made.name.clone()))?;
         }
         if let Some(first) = overlays.first() {
-            let names = place_overlays(self.work_dir.as_fd(), &overlays)
+            let names = place_overlays(self.work_dir.as_fd(), &overlays, directory_mode(execution))
                 .map_err(|error| staging_failure(&first.overlay.target, &error))?;
             placed.push(Unpacked { names, ..Unpacked::default() });
         }
@@ -222,7 +293,6 @@ impl Sandbox {
         store: &ContentStore,
         execution: &ExecutionSpec,
         made: &MadeInput,
-        umask: Mode,
     ) -> Result<Option<Unpacked>, ExitReason> {
         let Some(pack) = &made.pack else {
             return Ok(None);
@@ -234,19 +304,7 @@ impl Sandbox {
             };
             moved.filter(|name| name.levels_up() == 0)
         };
-        let unpacker =
-            Unpacker::new(self.work_dir.as_fd(), &pack.name, execution).with_selection(&select);
-        unpack_with(store, unpacker.with_umask(umask), pack).map(Some)
-    }
-
-    pub(super) fn unpack_archive(
-        &self,
-        store: &ContentStore,
-        execution: &ExecutionSpec,
-        input: &InputFile,
-        select: Selection<'_>,
-    ) -> Result<Unpacked, ExitReason> {
-        unpack_archive(store, execution, self.work_dir.as_fd(), input, select)
+        unpack_archive(store, execution, self.work_dir.as_fd(), pack, &select).map(Some)
     }
 
     /// Checks the linked inputs that may have been modified since `staged_ms`, a wall-clock time.
@@ -290,68 +348,31 @@ impl Sandbox {
             .collect();
         let is_corrupted = |digest: &Digest| matches!(store.verify(*digest), Ok(false));
         let corrupted: Vec<Digest> = suspects.into_iter().filter(is_corrupted).collect();
-        if !links.exclusive_links.is_empty() && links.overwritten.len() < OVERWRITTEN_MAX {
-            links.overwritten.extend(&corrupted);
+        if !links.exclusive_links.is_empty() && links.copied.len() < COPIED_MAX {
+            links.copied.extend(&corrupted);
         }
         corrupted
     }
 
-    /// Places one input so that the task's changes stay in the sandbox. Small inputs are verified
-    /// and copied. A large `InputKind::File` needs its own permissions and modification time, which
-    /// a hard link cannot have. It gets a private copy instead, which is reused for later
-    /// executions.
+    /// Places an input for one execution. Only a large file without attributes can be linked.
     fn place_input(
         &mut self,
         store: &ContentStore,
         execution: &ExecutionSpec,
         input: &InputFile,
-        mounted_inputs: OverlayInputs,
     ) -> io::Result<()> {
-        let FileRef { digest, bytes } = input.file;
-        let file_use = usage_of(input.kind);
-        let name = path_of(&input.name);
-        let is_small = bytes <= COPIED_BYTES_MAX;
-        let result = match input.kind {
-            _ if is_small => store.checkout(digest, &name, CheckoutMode::Copy, file_use),
-            // The overlay mount already provides the file.
-            InputKind::File(_) if mounted_inputs.has_files => {
-                let stamp = store.stamp(digest, file_use);
-                self.store_links.shared_links.insert((digest, file_use), stamp);
-                return Ok(());
-            }
-            InputKind::File(_) => self.place_private_copy(store, input),
-            InputKind::Data
-                if execution.call.is_some()
-                    && input.name.as_str().starts_with(CALL_INPUT_PREFIX) =>
-            {
-                self.place_link(store, input)
-            }
-            InputKind::Data | InputKind::Program | InputKind::Archive if self.runs_as_root => {
-                self.place_exclusively(store, input)
-            }
-            InputKind::Data | InputKind::Program | InputKind::Archive => {
-                self.place_link(store, input)
-            }
+        if input.file.bytes <= COPIED_BYTES_MAX || matches!(input.kind, InputKind::File(_)) {
+            return copy_input(store, input);
+        }
+        let is_for_call = input.kind == InputKind::Data
+            && execution.call.is_some()
+            && input.name.as_str().starts_with(CALL_INPUT_PREFIX);
+        let result = if self.runs_as_root && !is_for_call {
+            self.place_exclusively(store, input)
+        } else {
+            self.place_link(store, input)
         };
-        if let Err(ContentError::WrongDigest { .. }) = &result {
-            // Verifying removes the corrupt file from the store, so that it is fetched again.
-            let _ = store.verify(digest);
-        }
-        result.map_err(io::Error::from)?;
-        if let (InputKind::File(attributes), true) = (input.kind, is_small) {
-            // Skip `chmod` for mode 644, which a new copy already has.
-            if attributes.mode == 0o644 {
-                rustix::fs::utimensat(
-                    CWD,
-                    &name,
-                    &mtime_only_timestamps(attributes.modified_ns),
-                    AtFlags::SYMLINK_NOFOLLOW,
-                )?;
-            } else {
-                set_attributes(&name, attributes)?;
-            }
-        }
-        Ok(())
+        result.map_err(|error| checkout_failure(store, input, error))
     }
 
     /// Hard-links a large file from the store. The input must not need its own permissions or
@@ -369,9 +390,8 @@ impl Sandbox {
     /// Normally the task gets an exclusive link, which means that no other execution uses the
     /// store's file meanwhile.
     ///
-    /// The task gets a private copy in three cases: another execution is using the file, an earlier
-    /// task overwrote it, or it is a data file that has other hard links, for example from another
-    /// store.
+    /// The task gets a copy if another execution is using the file, or if it is a data file that
+    /// has other hard links, for example from another store.
     fn place_exclusively(
         &mut self,
         store: &ContentStore,
@@ -381,7 +401,7 @@ impl Sandbox {
         let file_use = usage_of(input.kind);
         let is_shared = file_use == FileUse::Data
             && std::fs::metadata(store.path(digest)).is_ok_and(|metadata| metadata.nlink() > 1);
-        if !is_shared && !self.store_links.overwritten.contains(&digest) {
+        if !is_shared {
             match store.checkout_exclusive(digest, &path_of(&input.name), file_use) {
                 Ok(Some(link)) => {
                     self.store_links.exclusive_links.insert((digest, file_use), link);
@@ -391,82 +411,92 @@ impl Sandbox {
                 Err(error) => return Err(error),
             }
         }
-        self.place_private_copy(store, input)
-    }
-
-    fn place_private_copy(
-        &mut self,
-        store: &ContentStore,
-        input: &InputFile,
-    ) -> Result<(), ContentError> {
-        if self.private_copies.is_none() {
-            let mut copies = PrivateCopies::create(self.slot()?)?;
-            copies.begin_execution();
-            self.private_copies = Some(copies);
+        if self.store_links.copied.len() >= COPIED_MAX {
+            self.store_links.copied.clear();
         }
-        let work = self.work_dir.as_fd();
-        let copies = self.private_copies.as_mut();
-        copies.map_or(Ok(()), |copies| copies.place_copy(store, work, input))
-    }
-
-    /// Creates the parent directories of `name` in the working directory.
-    pub(super) fn create_parents(&self, name: &RelPath) -> io::Result<()> {
-        create_parents(self.work_dir.as_fd(), name)
+        self.store_links.copied.insert(digest);
+        store.checkout(digest, &path_of(&input.name), CheckoutMode::Copy, file_use)
     }
 }
 
-/// Applies `umask` to those outputs of other tasks that were recorded with default permissions. For
-/// example, mode 666 becomes 644 with umask 022.
-fn mask_made_input_modes(execution: &ExecutionSpec, umask: Mode) -> Cow<'_, ExecutionSpec> {
-    if execution.made_inputs.is_empty() {
-        return Cow::Borrowed(execution);
-    }
-    let mut execution = execution.clone();
-    let made = execution.made_inputs.iter().flat_map(|made| &made.files);
-    let made = BTreeSet::from_iter(made.map(|file| &file.name));
-    for input in execution.inputs.iter_mut().filter(|input| made.contains(&input.name)) {
-        if let InputKind::File(attributes) = &mut input.kind {
-            attributes.mode = mask_default_mode(attributes.mode, umask);
+/// Copies an input from the store into the current directory.
+pub(super) fn copy_input(store: &ContentStore, input: &InputFile) -> io::Result<()> {
+    let name = path_of(&input.name);
+    (store.checkout(input.file.digest, &name, CheckoutMode::Copy, usage_of(input.kind)))
+        .map_err(|error| checkout_failure(store, input, error))?;
+    match input.kind {
+        // Skip `chmod` for mode 644, which a new copy already has.
+        InputKind::File(FileAttributes { mode: 0o644, modified_ns }) => {
+            let times = mtime_only_timestamps(modified_ns);
+            Ok(rustix::fs::utimensat(CWD, &name, &times, AtFlags::SYMLINK_NOFOLLOW)?)
         }
+        InputKind::File(attributes) => set_attributes(&name, attributes),
+        InputKind::Data | InputKind::Program | InputKind::Archive => Ok(()),
     }
-    Cow::Owned(execution)
 }
 
-/// Applies `umask` to the modes 666 and 777, which outputs use to mean "default permissions".
-pub(super) fn mask_default_mode(mode: u16, umask: Mode) -> u16 {
-    if matches!(mode, 0o666 | 0o777) { mode & !(umask.as_raw_mode() as u16) } else { mode }
+fn checkout_failure(store: &ContentStore, input: &InputFile, error: ContentError) -> io::Error {
+    if let ContentError::WrongDigest { .. } = error {
+        // Verifying removes the corrupt file from the store, so that it is fetched again.
+        let _ = store.verify(input.file.digest);
+    }
+    error.into()
 }
 
-/// Creates a directory with mode 755, regardless of the supervisor's umask.
-pub(super) fn create_directory(dir: BorrowedFd<'_>, name: &[u8]) -> Result<(), Errno> {
-    let mode = Mode::from_raw_mode(0o755);
+/// Returns the mode that `mkdir` gives a directory in the task.
+pub(super) fn directory_mode(execution: &ExecutionSpec) -> Mode {
+    Mode::RWXU | ((Mode::RWXG | Mode::RWXO) - execution.umask())
+}
+
+/// Creates a directory with `mode`, regardless of the supervisor's umask.
+pub(super) fn create_directory(dir: BorrowedFd<'_>, name: &[u8], mode: Mode) -> Result<(), Errno> {
     rustix::fs::mkdirat(dir, name, mode)?;
     // Ignore errors, because some file systems do not support permissions.
     rustix::fs::chmodat(dir, name, mode, AtFlags::empty()).ok();
     Ok(())
 }
 
-/// Creates the parent directories of `name`. Stops at a symbolic link, because a link from an
-/// archive may point out of the sandbox.
-pub(super) fn create_parents(dir: BorrowedFd<'_>, name: &RelPath) -> io::Result<()> {
+/// Creates the parent directories of `name`. Stops and returns false at a symbolic link, because a
+/// link from an archive may point out of the sandbox.
+pub(super) fn create_parents(
+    dir: BorrowedFd<'_>,
+    name: &RelPath,
+    execution: &ExecutionSpec,
+) -> io::Result<bool> {
     let name = name.as_bytes();
     for (slash, _) in name.iter().enumerate().filter(|(_, byte)| **byte == b'/') {
         let directory = &name[..slash];
         if directory.rsplit(|byte| *byte == b'/').next() == Some(b"..") {
             continue;
         }
-        match create_directory(dir, directory) {
+        match create_directory(dir, directory, directory_mode(execution)) {
             Ok(()) => {}
             Err(Errno::EXIST) => {
                 let stat = rustix::fs::statat(dir, directory, AtFlags::SYMLINK_NOFOLLOW)?;
                 if FileType::from_raw_mode(stat.st_mode) == FileType::Symlink {
-                    break;
+                    return Ok(false);
                 }
             }
             Err(error) => return Err(error.into()),
         }
     }
-    Ok(())
+    Ok(true)
+}
+
+/// Like [`create_parents`], for an input, which must not be written through a symbolic link.
+/// Returns false if a link already leads to a file of this name in the sandbox, and fails with
+/// `ELOOP` at any other link.
+pub(super) fn create_input_parents(
+    dir: BorrowedFd<'_>,
+    name: &RelPath,
+    execution: &ExecutionSpec,
+) -> io::Result<bool> {
+    if create_parents(dir, name, execution)? {
+        return Ok(true);
+    }
+    let file =
+        open_within(dir, &*name.as_bytes(), OFlags::PATH | OFlags::CLOEXEC, ResolveFlags::BENEATH);
+    file.map(|_| false).map_err(|_| Errno::LOOP.into())
 }
 
 /// Unpacks the selected entries of an archive below `dir`.
@@ -477,14 +507,7 @@ pub(super) fn unpack_archive(
     input: &InputFile,
     select: Selection<'_>,
 ) -> Result<Unpacked, ExitReason> {
-    unpack_with(store, Unpacker::new(dir, &input.name, execution).with_selection(select), input)
-}
-
-fn unpack_with(
-    store: &ContentStore,
-    unpacker: Unpacker<'_>,
-    input: &InputFile,
-) -> Result<Unpacked, ExitReason> {
+    let unpacker = Unpacker::new(dir, &input.name, execution).with_selection(select);
     let digest = input.file.digest;
     let contents = store.open_object(digest);
     let contents = contents.map_err(|error| ExitReason::StagingFailed {
@@ -534,11 +557,14 @@ pub(super) fn staging_failure(name: &RelPath, error: &io::Error) -> ExitReason {
     if collect_outputs::is_no_space(error) {
         return ExitReason::NoSpace;
     }
+    if Errno::from_io_error(error) == Some(Errno::LOOP) {
+        return ExitReason::BadArchive { name: name.clone(), fault: ArchiveFault::LeadsOut };
+    }
     ExitReason::StagingFailed { name: name.clone(), reason: error.to_string() }
 }
 
-/// The maximum number of digests in `StoreLinks::overwritten`.
-const OVERWRITTEN_MAX: usize = 1_024;
+/// The maximum number of digests in `StoreLinks::copied`.
+const COPIED_MAX: usize = 1_024;
 
 /// How far file timestamps can lag behind the clock: one kernel tick at 100 Hz.
 pub(super) const FILE_TIME_SLACK_MS: u64 = 10;

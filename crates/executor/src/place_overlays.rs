@@ -37,6 +37,7 @@ pub(super) struct StagedOverlay<'a> {
 pub(super) fn place_overlays(
     work: BorrowedFd<'_>,
     overlays: &[StagedOverlay<'_>],
+    directory_mode: Mode,
 ) -> io::Result<Vec<RelPath>> {
     // Maps each target path to its candidate versions, as (overlay, staged path) pairs.
     let mut versions = BTreeMap::<RelPath, Vec<_>>::new();
@@ -51,8 +52,8 @@ pub(super) fn place_overlays(
         let last_step = versions.iter().map(|(staged, _)| staged.overlay.step).max();
         versions.retain(|(staged, _)| Some(staged.overlay.step) == last_step);
         let (first, name) = versions[0];
-        let source = Entry::open(work, name)?;
-        let destination = Entry::open(work, target)?;
+        let source = Entry::open(work, name, directory_mode)?;
+        let destination = Entry::open(work, target, directory_mode)?;
         match find_conflicting_producer(work, &source, &versions[1..])? {
             None => source.move_to(&destination)?,
             Some(other_producer) => {
@@ -67,7 +68,7 @@ pub(super) fn place_overlays(
         }
     }
     for staged in overlays {
-        Entry::open(work, &staged.overlay.staging)?.remove()?;
+        Entry::open(work, &staged.overlay.staging, directory_mode)?.remove()?;
     }
     Ok(versions.into_keys().collect())
 }
@@ -81,7 +82,7 @@ fn find_conflicting_producer(
     if !others.is_empty() {
         let contents = file.hash_contents()?;
         for (staged, name) in others {
-            if Entry::open(work, name)?.hash_contents()? != contents {
+            if Entry::open(work, name, file.directory_mode)?.hash_contents()? != contents {
                 return Ok(Some(staged.producer));
             }
         }
@@ -93,12 +94,14 @@ fn find_conflicting_producer(
 struct Entry {
     parent: OwnedFd,
     name: CString,
+    /// The mode of the directories that are created for the entry.
+    directory_mode: Mode,
 }
 
 impl Entry {
     /// Opens the parent of `path`. A symbolic link on the way is replaced by a directory instead of
     /// being followed, because it may lead out of the sandbox.
-    fn open(work: BorrowedFd<'_>, path: &RelPath) -> io::Result<Entry> {
+    fn open(work: BorrowedFd<'_>, path: &RelPath, directory_mode: Mode) -> io::Result<Entry> {
         if path.levels_up() > 0 {
             return Err(io::ErrorKind::InvalidInput.into());
         }
@@ -107,12 +110,14 @@ impl Entry {
         let mut entry = Entry {
             parent: work.try_clone_to_owned()?,
             name: CString::new(names.next().unwrap_or_default())?,
+            directory_mode,
         };
         for name in names {
             entry.make_directory()?;
             entry = Entry {
                 parent: open_directory(entry.parent.as_fd(), &*entry.name)?,
                 name: CString::new(name)?,
+                directory_mode,
             };
         }
         Ok(entry)
@@ -131,7 +136,7 @@ impl Entry {
     fn make_directory(&self) -> io::Result<()> {
         if self.kind()? != Some(FileType::Directory) {
             self.remove()?;
-            create_directory(self.parent.as_fd(), self.name.as_bytes())?;
+            create_directory(self.parent.as_fd(), self.name.as_bytes(), self.directory_mode)?;
         }
         Ok(())
     }

@@ -6,24 +6,26 @@
 //!         box/here/  the working directory of a task with an input such as `../shared.dat`
 //!         tmp/       TMPDIR
 //!         out  err   standard output and standard error
-//!         copies/    private copies of large inputs, kept for later attempts
-//!         trees/     copies of input directories ("trees"), kept for later attempts
-//!         layer/     links to large inputs, for the overlay described below
+//!         spare-N/   sandboxes with other inputs, kept for later attempts
+//!         layer/     the task's changes, if the overlay described below is mounted
 //! ```
 //!
-//! Copying large files and trees is slow. If the host allows it, they are instead made visible by
-//! an overlay mount on `box/`, which the code also calls the layer (see `layer.rs`).
+//! Copying large files and trees for each slot is slow. If the host allows it, they are instead
+//! made visible by an overlay mount on `box/` (see `layer.rs`).
 //!
-//! The sandbox is emptied between tasks. To avoid listing each directory after every task, a
-//! cleaned directory gets a `CleanMark`, which stays valid until the directory changes.
+//! Between tasks, everything but the unchanged inputs is removed (see `reused_inputs.rs`). To avoid
+//! listing each directory after every task, an empty directory gets a `CleanMark`, which stays
+//! valid until the directory changes.
 
-use std::ffi::{CStr, CString};
+use std::ffi::{CStr, CString, OsStr};
 use std::io;
 use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
 
 use muster_proto::RelPath;
+use muster_proto::task::OutputNeed;
 use muster_store::content::ContentStore;
 use muster_store::remove_tree;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, Stat, StatVfs};
@@ -32,12 +34,12 @@ use rustix::path::Arg;
 
 use super::clean_mark::CleanMark;
 use super::input_tree::InputTree;
-use super::layer::{self, Mounts, OverlayInputs};
+use super::layer::{self, Mounts};
 use super::message::{ExecutionSpec, ExitReason};
-use super::place_inputs::{StoreLinks, staging_failure};
-use super::private_copies::{COPIES_DIR, PrivateCopies};
+use super::place_inputs::StoreLinks;
+use super::reused_inputs::SandboxLayout;
 use super::shared_trees::SharedTrees;
-use super::slot_trees::{SLOT_TREES_DIR, SlotTrees, TreeDirectories};
+use super::spare_sandboxes::SpareSandboxes;
 use super::staged_files::{LowerTree, StagedFiles};
 use super::streams::{STDERR_FILE, STDOUT_FILE};
 
@@ -46,7 +48,7 @@ use super::streams::{STDERR_FILE, STDOUT_FILE};
 pub(super) struct Sandbox {
     /// The directory of the slot, which holds the sandbox and the streams.
     pub(super) slot: OwnedFd,
-    root: OwnedFd,
+    pub(super) root: OwnedFd,
     /// The underlying root directory, while an overlay is mounted on it.
     underlying_root: Option<OwnedFd>,
     /// Whether layers can be mounted.
@@ -66,10 +68,12 @@ pub(super) struct Sandbox {
     clean_temp: CleanMark,
     /// Whether tasks run as root, and so can write regardless of permissions.
     pub(super) runs_as_root: bool,
-    /// Private copies of large inputs. Created on first use.
-    pub(super) private_copies: Option<PrivateCopies>,
+    /// Whether an execution's inputs have been staged, and the sandbox has not been reset since.
+    pub(super) is_in_use: bool,
+    /// Whether all changes to the reused inputs have been found already.
+    has_found_changes: bool,
     shared_trees: SharedTrees,
-    pub(super) slot_trees: SlotTrees,
+    pub(super) spares: SpareSandboxes,
     /// The size of the worker's cache, which also limits the size of idle trees.
     pub(super) cache_bytes_max: u64,
     pub(super) store_links: StoreLinks,
@@ -104,9 +108,10 @@ impl Sandbox {
             clean_root: CleanMark::default(),
             clean_temp: CleanMark::default(),
             runs_as_root: rustix::process::geteuid().is_root(),
-            private_copies: None,
+            is_in_use: false,
+            has_found_changes: false,
             shared_trees: SharedTrees::new(slot_path.as_ref(), cache_bytes_max),
-            slot_trees: SlotTrees::default(),
+            spares: SpareSandboxes::default(),
             cache_bytes_max,
             store_links: StoreLinks::default(),
             staged: StagedFiles::default(),
@@ -131,7 +136,7 @@ impl Sandbox {
     /// temporary directory. The inputs in an overlay's lower layers are not visible through them.
     pub fn measured_dirs(&self) -> io::Result<[OwnedFd; 2]> {
         Ok([
-            open_directory(self.underlying_root.as_ref().unwrap_or(&self.root).as_fd(), c".")?,
+            open_directory(self.staged.layer.as_ref().unwrap_or(&self.root).as_fd(), c".")?,
             open_directory(self.slot.as_fd(), TEMP_DIR)?,
         ])
     }
@@ -151,7 +156,7 @@ impl Sandbox {
         self.work_depth = 0;
         for _ in 0..levels {
             match rustix::fs::mkdirat(&self.work_dir, WORK_DIR, Mode::RWXU) {
-                // The overlay may already contain the directory.
+                // The directory may hold reused inputs.
                 Ok(()) | Err(Errno::EXIST) => {}
                 Err(errno) => return Err(errno.into()),
             }
@@ -164,71 +169,44 @@ impl Sandbox {
     /// Returns the size of the overlay's inputs at or below `path`, which is relative to the
     /// sandbox root.
     pub(super) fn lower_bytes(&self, path: &[u8]) -> u64 {
-        if self.underlying_root.is_none() {
-            return 0;
-        }
-        layer::bytes_below(self.slot.as_fd(), self.staged.trees(), path)
+        let lower = self.underlying_root.as_ref();
+        lower.map_or(0, |root| layer::bytes_below(root.as_fd(), &self.staged.trees, path))
     }
 
-    /// Mounts an overlay with the execution's large files and trees, if this host allows it. The
-    /// sandbox must be empty.
-    pub(super) fn mount_layer(
-        &mut self,
+    /// Opens the worker's copies of `trees`. A tree that cannot be shared is left out.
+    pub(super) fn open_trees(
+        &self,
         store: &ContentStore,
         execution: &ExecutionSpec,
-        levels: usize,
-    ) -> Result<OverlayInputs, ExitReason> {
-        if self.mounts == Mounts::None {
-            return Ok(OverlayInputs::default());
-        }
-        let trees = execution.shareable_trees();
+        trees: &[InputTree<'_>],
+        layout: SandboxLayout,
+    ) -> Result<Vec<LowerTree>, ExitReason> {
         let mut lower_trees = Vec::new();
-        for tree in &trees {
-            let place = layer::path_from_sandbox_root(tree.name, levels);
-            let place = place.and_then(|path| RelPath::of_bytes(path.as_os_str().as_bytes()).ok());
-            if let Some(place) = place
+        for tree in trees {
+            let name = tree.name.as_bytes().into_owned();
+            let path_in_layer = layout.path_from_root(&name);
+            if let Ok(place) = RelPath::of_bytes(&path_in_layer)
                 && let Some(dir) = self.shared_trees.open(store, execution, tree, &place)?
             {
-                let [place, name] = [&place, tree.name].map(|path| path.as_bytes().into_owned());
-                lower_trees.push(LowerTree { dir, path_in_layer: place, name });
+                lower_trees.push(LowerTree { dir, path_in_layer, name });
             }
         }
-        // Use no overlay unless every tree could be opened.
-        if lower_trees.len() < trees.len() {
-            return Ok(OverlayInputs::default());
-        }
-        // Choose the large files that belong to no tree. A file in a tree is placed together with
-        // that tree, whether the tree is mounted or copied.
-        let all_trees = InputTree::find_all(execution);
-        let files = layer::choose_files(store, execution, &all_trees, levels);
-        // `choose_files` chooses all of these files or none. If it chose none, they need private
-        // copies. Use no overlay then, because the copies cannot be hard-linked into an overlay.
-        if files.is_empty() && !layer::large_inputs(execution, &all_trees).is_empty() {
-            return Ok(OverlayInputs::default());
-        }
-        let overlay_inputs =
-            OverlayInputs { has_files: !files.is_empty(), has_trees: !lower_trees.is_empty() };
-        if !overlay_inputs.has_files && !overlay_inputs.has_trees {
-            return Ok(overlay_inputs);
-        }
-        let to_exit_reason = |error| staging_failure(&execution.inputs[0].name, &error);
-        self.enter(0).map_err(to_exit_reason)?;
-        let slot = self.slot.as_fd();
-        let root = self.root.as_fd();
-        match layer::mount_layer(slot, root, &files, &lower_trees, self.mounts) {
-            Ok(merged) => {
-                self.underlying_root = Some(std::mem::replace(&mut self.root, merged));
-                self.staged.set_trees(lower_trees);
-                self.enter_root().map(|()| overlay_inputs).map_err(to_exit_reason)
-            }
-            Err(error) => {
-                tracing::debug!(%error, "large inputs are copied: no overlay can be mounted");
-                self.mounts = Mounts::None;
-                drop(lower_trees);
-                self.shared_trees.remove_idle();
-                Ok(OverlayInputs::default())
-            }
-        }
+        Ok(lower_trees)
+    }
+
+    /// Covers the sandbox and `trees` with an overlay. If that fails, later executions get none.
+    pub(super) fn mount_layer(&mut self, trees: Vec<LowerTree>) -> io::Result<()> {
+        let mounted = layer::mount_layer(self.slot.as_fd(), self.root.as_fd(), &trees, self.mounts);
+        let (merged, layer) = mounted.inspect_err(|error| {
+            tracing::debug!(%error, "large inputs are copied: no overlay can be mounted");
+            self.mounts = Mounts::None;
+        })?;
+        self.underlying_root = Some(std::mem::replace(&mut self.root, merged));
+        self.staged.trees = trees;
+        self.staged.layer = Some(layer);
+        let work_depth = self.work_depth;
+        self.enter_root()?;
+        self.enter(work_depth)
     }
 
     fn unmount_layer(&mut self) -> io::Result<()> {
@@ -237,8 +215,13 @@ impl Sandbox {
         };
         let merged = std::mem::replace(&mut self.root, root);
         self.enter_root()?;
+        self.staged.layer = None;
         layer::unmount_layer(self.slot.as_fd(), &merged)?;
-        self.staged.set_trees(Vec::new());
+        self.staged.trees.clear();
+        if let Some(watch) = &self.staged.reused.entries.watch {
+            // The task's own mounts were inside the overlay, and are gone with it.
+            watch.take_mount_change();
+        }
         Ok(())
     }
 
@@ -247,20 +230,60 @@ impl Sandbox {
         Ok(rustix::process::fchdir(&self.work_dir)?)
     }
 
-    /// Returns the total size of the slot's private copies and trees.
-    pub fn copies_bytes(&self) -> u64 {
-        let files = self.private_copies.as_ref().map_or(0, PrivateCopies::bytes);
-        files.saturating_add(self.slot_trees.bytes())
+    /// Opens the sandbox after it was exchanged for a spare sandbox, or creates an empty one.
+    pub(super) fn reopen_root(&mut self) -> io::Result<()> {
+        self.root = open_directory(self.slot.as_fd(), SANDBOX_DIR).or_else(|_| {
+            remove_tree::remove_at(self.slot.as_fd(), SANDBOX_DIR)?;
+            create_sandbox_dir(&self.slot)
+        })?;
+        self.enter_root()?;
+        self.staged.reused.entries.scan(self.root.as_fd());
+        self.remove_changes()
     }
 
-    /// Removes the private copies and the trees that no execution uses.
+    /// Returns the total size of the inputs that the slot keeps for later executions.
+    pub fn copies_bytes(&self) -> u64 {
+        self.staged.reused.bytes.saturating_add(self.spares.bytes())
+    }
+
+    /// Removes the inputs and the trees that no execution uses.
     ///
     /// # Errors
     /// Fails if a copy cannot be removed.
     pub fn drop_idle_copies(&mut self) -> io::Result<()> {
         self.shared_trees.remove_idle();
-        self.slot_trees.drop_idle(self.slot.as_fd())?;
-        self.private_copies.iter_mut().try_for_each(PrivateCopies::drop_idle)
+        self.spares.shrink(self.slot.as_fd(), 0)?;
+        if self.is_in_use { Ok(()) } else { self.remove_contents() }
+    }
+
+    /// Finds the entries that the task has touched, so that its outputs can be collected without
+    /// looking at the other inputs.
+    pub fn find_changes(&mut self, execution: &ExecutionSpec) {
+        let entries = &mut self.staged.reused.entries;
+        if entries.is_reusable() && self.underlying_root.is_none() {
+            entries.find_changes(self.root.as_fd());
+            // Collecting takes an output that only has to be present even if it is unchanged.
+            self.has_found_changes =
+                execution.outputs.iter().all(|output| output.need != OutputNeed::Present);
+        }
+    }
+
+    /// Removes everything but the unchanged inputs that are worth reusing.
+    pub(super) fn undo_changes(&mut self) -> io::Result<()> {
+        let entries = &mut self.staged.reused.entries;
+        let has_found_changes = std::mem::take(&mut self.has_found_changes);
+        if entries.is_watched() || entries.is_reusable() && !has_found_changes {
+            entries.find_changes(self.root.as_fd());
+        }
+        self.remove_changes()
+    }
+
+    fn remove_changes(&mut self) -> io::Result<()> {
+        let entries = &mut self.staged.reused.entries;
+        if entries.is_reusable() && entries.remove_changes(self.root.as_fd()).is_ok() {
+            return Ok(());
+        }
+        self.remove_contents()
     }
 
     /// Returns whether the disk is nearly out of space or inodes.
@@ -286,17 +309,11 @@ impl Sandbox {
         }
     }
 
-    /// Returns whether the working directory is known to be empty without listing it.
-    pub fn is_known_empty(&self) -> bool {
+    fn is_known_clean(&self) -> bool {
         self.work_depth == 0
             && self.underlying_root.is_none()
+            && self.staged.reused.inputs().next().is_none()
             && self.clean_root.is_valid(self.slot.as_fd(), SANDBOX_DIR)
-    }
-
-    fn is_known_clean(&self) -> bool {
-        self.private_copies.is_none()
-            && self.slot_trees.is_empty()
-            && self.is_known_empty()
             && self.clean_slot.is_valid(self.slot.as_fd(), c"")
             && self.clean_temp.is_valid(self.slot.as_fd(), TEMP_DIR)
     }
@@ -318,34 +335,31 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Empties the sandbox and restores its attributes, whatever the last task did to it. All of
-    /// the task's processes must be dead.
+    /// Undoes whatever the last task did to the sandbox. All of its processes must be dead.
     ///
     /// If the task left nothing behind, this takes only a few system calls and writes nothing.
     pub fn reset(&mut self) -> io::Result<()> {
+        self.is_in_use = false;
         if self.is_known_clean() {
             self.store_links.release();
             return Ok(());
         }
-        let slot = self.slot.as_fd();
-        let work = self.work_dir.as_fd();
-        (self.slot_trees).reclaim(
-            TreeDirectories { slot, work },
-            self.cache_bytes_max / IDLE_TREES_CACHE_DIVISOR,
-        )?;
         self.unmount_layer()?;
         self.enter(0)?;
         if self.runs_as_root {
             remove_tree::clear_immutable(self.root.as_fd());
         }
-        if let Some(private_copies) = &mut self.private_copies {
-            private_copies.reclaim()?;
-        }
         self.reset_directory()?;
         self.store_links.release();
         self.reset_temp()?;
         self.remove_stray_entries()?;
-        self.private_copies.iter_mut().try_for_each(PrivateCopies::mark_returned_as_idle)
+        let bytes = self.copies_bytes();
+        if bytes > 0 && free_bytes(self.slot.as_fd())? < bytes {
+            // Free space is scarce, so keep no copies.
+            self.spares.shrink(self.slot.as_fd(), 0)?;
+            self.remove_contents()?;
+        }
+        Ok(())
     }
 
     fn reset_directory(&mut self) -> io::Result<()> {
@@ -355,7 +369,7 @@ impl Sandbox {
                 if Mode::from_raw_mode(root_stat.st_mode) != Mode::RWXU {
                     rustix::fs::fchmod(&self.root, Mode::RWXU)?;
                 }
-                return self.remove_contents();
+                return self.undo_changes();
             }
             // The task has replaced the sandbox directory with something else.
             Ok(_) | Err(Errno::XDEV) => remove_tree::remove_at(self.slot.as_fd(), SANDBOX_DIR)?,
@@ -366,6 +380,7 @@ impl Sandbox {
             // The task has moved the sandbox. Empty it at its new location.
             self.remove_contents()?;
         }
+        self.staged.reused.clear();
         self.root = create_sandbox_dir(&self.slot)?;
         self.work_dir = self.root.try_clone()?;
         Ok(())
@@ -387,29 +402,26 @@ impl Sandbox {
         if self.clean_slot.is_valid(self.slot.as_fd(), c"") {
             return Ok(());
         }
-        let has_copies = self.private_copies.is_some();
-        let has_trees = !self.slot_trees.is_empty();
         let mut stray_entries = Vec::new();
         remove_tree::read_entries(self.slot.as_fd(), &mut self.buffer, |name, _| {
             let is_expected = [SANDBOX_DIR, TEMP_DIR, STDOUT_FILE, STDERR_FILE].contains(&name)
-                || (name == COPIES_DIR && has_copies)
-                || (name == SLOT_TREES_DIR && has_trees);
+                || self.spares.contains(name);
             if !is_expected {
                 stray_entries.push(name.to_owned());
             }
             true
         })?;
-        // Do not mark a slot with trees as clean, because `trees/` must be removed once the last
-        // tree is dropped.
-        if stray_entries.is_empty() && !has_trees {
+        if stray_entries.is_empty() {
             self.clean_slot.set(self.slot.as_fd(), c"");
         }
         let mut stray_entries = stray_entries.iter();
         stray_entries.try_for_each(|name| remove_tree::remove_at(self.slot.as_fd(), name))
     }
 
-    fn remove_contents(&mut self) -> io::Result<()> {
+    /// Empties the sandbox.
+    pub(super) fn remove_contents(&mut self) -> io::Result<()> {
         let mut has_entries = self.staged.count() > 0;
+        self.staged.reused.clear();
         if !has_entries {
             remove_tree::read_entries(self.root.as_fd(), &mut self.buffer, |_, _| {
                 has_entries = true;
@@ -437,8 +449,6 @@ fn is_low_on_inodes(disk: &StatVfs) -> bool {
     disk.f_files > 0 && disk.f_favail < FREE_INODES_MIN
 }
 
-/// A slot's idle trees may use the cache size divided by this number.
-const IDLE_TREES_CACHE_DIVISOR: u64 = 8;
 /// The number of free inodes below which a disk counts as full: enough for the sandboxes and
 /// streams of a few slots.
 const FREE_INODES_MIN: u64 = 64;
@@ -463,6 +473,11 @@ fn create_sandbox_dir(slot: &OwnedFd) -> io::Result<OwnedFd> {
 pub(super) fn open_directory(parent: BorrowedFd<'_>, name: impl Arg) -> io::Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     Ok(rustix::fs::openat(parent, name, flags, Mode::empty())?)
+}
+
+/// Returns a path to `path` in the open directory `dir`, for calls that take no descriptor.
+pub(super) fn path_below(dir: BorrowedFd<'_>, path: &[u8]) -> PathBuf {
+    Path::new(&format!("/proc/self/fd/{}/.", dir.as_raw_fd())).join(OsStr::from_bytes(path))
 }
 
 fn is_same_file(a: &Stat, b: &Stat) -> bool {

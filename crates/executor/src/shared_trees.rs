@@ -22,7 +22,7 @@ use muster_store::content::ContentStore;
 use muster_store::remove_tree::{remove_contents, remove_tree};
 use rustix::fs::{FlockOperation, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, flock};
 
-use super::input_tree::{InputTree, LargeFiles};
+use super::input_tree::InputTree;
 use super::message::{ExecutionSpec, ExitReason};
 use super::place_inputs::staging_failure;
 
@@ -57,7 +57,8 @@ impl SharedTrees {
         tree: &InputTree<'_>,
         destination: &RelPath,
     ) -> Result<Option<OwnedFd>, ExitReason> {
-        let path = (self.dir).join(format!("{}-{}", tree.bytes(), tree.digest(destination)));
+        let path =
+            (self.dir).join(format!("{}-{}", tree.bytes(), tree.digest(destination, execution)));
         let build_path = path.with_extension("new");
         for _ in 0..OPEN_ATTEMPTS_MAX {
             if let Some(tree_dir) = lock(&path, FlockOperation::LockShared) {
@@ -80,7 +81,7 @@ impl SharedTrees {
                 // Empty the directory first, because another slot may have died while building in
                 // it.
                 remove_contents(dir.as_fd()).map_err(|error| staging_failure(tree.name, &error))?;
-                tree.build(store, execution, dir.as_fd(), destination, LargeFiles::Linked)
+                tree.build(store, execution, dir.as_fd(), destination)
             };
             let mut result = build();
             if result == Err(ExitReason::NoSpace) && self.remove_idle() {

@@ -9,7 +9,7 @@
 //! 3. `wait_for_end` enforces the limits, reads the worker's messages, and kills leftover
 //!    processes.
 //! 4. `build_result` stores the streams, the outputs and a checkpoint.
-//! 5. `clean_up` empties the sandbox for the next execution.
+//! 5. `clean_up` removes the task's changes from the sandbox.
 //!
 //! `execute_in_place` performs the same steps in the user's own directory instead of a sandbox.
 //! `docs/decisions/0002-slot-supervisor.md` explains why each slot has a process, and
@@ -76,7 +76,7 @@ pub(super) fn run_supervisor(
     // processes are treated alike.
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE);
     let cgroup = ControlGroup::join(&request.slot_dir);
-    // Switch to a private umask, and save the worker's umask for tasks.
+    // Switch to a private umask, and save the worker's umask for tasks that have none.
     let umask = rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let mut supervisor = SlotSupervisor::create(request, confinement, umask, cgroup, guard, link)?;
     supervisor.send(&FromSupervisor::Ready(confinement))?;
@@ -92,7 +92,7 @@ struct SlotSupervisor<'a> {
     /// A short path to the slot's temporary directory.
     temp_path: &'a str,
     guard: OrphanGuard<'a>,
-    umask: Mode,
+    worker_umask: u16,
     cgroup: ControlGroup,
     /// The CPUs on which this process and its tasks run. An empty list allows all CPUs.
     processors: Vec<u32>,
@@ -152,12 +152,13 @@ impl<'a> SlotSupervisor<'a> {
         // Do this last, because it redirects this process's own standard output and error to the
         // task's pipes.
         let streams = Streams::create(sandbox.slot()?)?;
+        let worker_umask = umask.as_raw_mode() as u16;
         Ok(Self {
             link,
             slot_dir: &request.slot_dir,
             temp_path: &request.temp_path,
             guard,
-            umask,
+            worker_umask,
             cgroup,
             processors: Vec::new(),
             io_counter: IoCounter::new(),
@@ -174,7 +175,7 @@ impl<'a> SlotSupervisor<'a> {
             result_log: ResultLog::create(&request.results_dir, request.slot),
             decoder: Decoder::default(),
             queue: VecDeque::new(),
-            shared: Arc::default(),
+            shared: Arc::new(SharedSpec { umask: Some(worker_umask), ..SharedSpec::default() }),
             software: SoftwareDir::new(request.slot_dir.as_ref(), request.slot),
             buffer: vec![0; READ_BYTES],
             unsent_messages: Vec::new(),
@@ -255,7 +256,7 @@ impl<'a> SlotSupervisor<'a> {
             return self.execute_in_place(execution, in_place, kernel_limits_memory);
         }
         let staged_ms = wall_ms();
-        let staging_result = self.sandbox.stage_inputs(&self.store, execution, self.umask);
+        let staging_result = self.sandbox.stage_inputs(&self.store, execution);
         let quota = DiskQuota::new(execution, &self.sandbox, self.clock.now());
         let mut periodic_work = PeriodicWork::Quota(quota);
         let software = match staging_result {
@@ -399,7 +400,7 @@ impl<'a> SlotSupervisor<'a> {
         let path = self.sandbox.path();
         let context = ProgramContext {
             dir: self.sandbox.dir(),
-            umask: self.umask,
+            umask: execution.umask(),
             sandbox: Some((&path, self.temp_path)),
             software,
         };
@@ -507,22 +508,24 @@ impl<'a> SlotSupervisor<'a> {
     }
 
     fn collect_outputs(
-        &self,
+        &mut self,
         execution: &ExecutionSpec,
         finished: &mut FinishedExecution,
         checkpoint_files: &mut Option<SavedFiles>,
     ) -> io::Result<()> {
+        self.sandbox.find_changes(execution);
         let slot = self.sandbox.slot()?;
         let sources = OutputSources {
             store: &self.store,
             work: self.sandbox.dir(),
-            is_empty: self.sandbox.is_known_empty(),
             slot: slot.as_fd(),
             staged: &self.sandbox.staged,
-            umask: self.umask,
         };
         match collect_outputs::collect(sources, execution, &finished.reason, checkpoint_files) {
             Ok(collected) => {
+                if !collected.outputs.is_empty() {
+                    finished.output_modes = collected.modes;
+                }
                 finished.outputs = collected.outputs;
                 finished.dropped_files = collected.dropped;
                 finished.missing = collected.missing;
@@ -549,7 +552,10 @@ impl<'a> SlotSupervisor<'a> {
         self.decoder.push(&self.buffer[..length]);
         while let Some(message) = self.decoder.next_message().map_err(io::Error::other)? {
             match (message, &mut running) {
-                (ToSupervisor::Shared(shared), _) => self.shared = shared,
+                (ToSupervisor::Shared(mut shared), _) => {
+                    Arc::make_mut(&mut shared).umask.get_or_insert(self.worker_umask);
+                    self.shared = shared;
+                }
                 (ToSupervisor::Execute(mut execution), _) => {
                     execution.shared = Arc::clone(&self.shared);
                     self.queue.push_back(execution);

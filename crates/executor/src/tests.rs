@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use muster_proto::limits::TAIL_BYTES_MAX;
-use muster_proto::outcome::{CapturedStream, DropReason};
+use muster_proto::outcome::CapturedStream;
 use muster_proto::task::{
     Argv, FileAttributes, FileRef, InputFile, InputKind, OutputFile, OutputLocation, OutputNeed,
     ReturnWhen,

@@ -21,7 +21,7 @@ use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::io::Errno;
 
 use super::message::ExecutionSpec;
-use super::place_inputs::{create_directory, mask_default_mode};
+use super::place_inputs::{create_directory, directory_mode};
 use super::sandbox::open_directory;
 use muster_store::content::mtime_only_timestamps;
 
@@ -78,7 +78,8 @@ pub(super) struct Unpacker<'a> {
     /// The target directory, relative to `sandbox`. `HERE` means the sandbox itself.
     name: &'a RelPath,
     select: Selection<'a>,
-    umask: Mode,
+    /// The mode of the directories that the archive does not list.
+    directory_mode: Mode,
     file_count: u64,
     files_max: u64,
     /// The previous entry's parent directory, cached because consecutive entries often share it.
@@ -93,7 +94,7 @@ impl<'a> Unpacker<'a> {
             name,
             // By default, every entry is unpacked under its own name.
             select: &Some,
-            umask: Mode::empty(),
+            directory_mode: directory_mode(execution),
             file_count: 0,
             files_max: execution.files_max,
             cached_parent: None,
@@ -104,12 +105,6 @@ impl<'a> Unpacker<'a> {
     /// Unpacks only the selected entries.
     pub fn with_selection(self, select: Selection<'a>) -> Self {
         Self { select, ..self }
-    }
-
-    /// Applies `umask` to entries with the modes 666 and 777, which archives of task outputs use to
-    /// mean "default permissions".
-    pub fn with_umask(self, umask: Mode) -> Self {
-        Self { umask, ..self }
     }
 
     /// Unpacks the archive in `contents`, which must have this digest.
@@ -152,10 +147,7 @@ impl<'a> Unpacker<'a> {
                 let seconds = header.mtime().map_err(malformed)?;
                 let seconds = i64::try_from(seconds).unwrap_or(0);
                 let attributes = FileAttributes {
-                    mode: mask_default_mode(
-                        (header.mode().map_err(malformed)? & 0o777) as u16,
-                        self.umask,
-                    ),
+                    mode: (header.mode().map_err(malformed)? & 0o777) as u16,
                     modified_ns: modified_ns.unwrap_or(seconds.saturating_mul(1_000_000_000)),
                 };
                 let name = name.unwrap_or_else(|| header.path_bytes().into_owned());
@@ -243,7 +235,7 @@ impl<'a> Unpacker<'a> {
         let mut dir = open_directory(self.sandbox, ".").map_err(UnpackError::Disk)?;
         for part in name.split('/').filter(|part| !part.is_empty()) {
             let part = &*os_text::decode(part);
-            match create_directory(dir.as_fd(), part) {
+            match create_directory(dir.as_fd(), part, self.directory_mode) {
                 Ok(()) => self.count_file()?,
                 Err(Errno::EXIST) => {}
                 Err(errno) => return Err(errno.into()),

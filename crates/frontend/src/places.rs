@@ -19,6 +19,7 @@ use muster_history::digest::truncate_digest;
 use muster_history::dirs;
 use muster_history::file_time::{FileTime, change_time, end_of_ms, file_system_time, is_after};
 use muster_history::records::deliveries::{Delivery, DeliveryFinder, ResultSource};
+use muster_proto::outcome::OutputModes;
 use muster_proto::task::{FileAttributes, FileRef};
 use muster_proto::{Digest, RelPath, TaskId};
 use muster_transport::clock::wall_ms;
@@ -68,6 +69,7 @@ pub struct ResultFile {
     pub task: TaskId,
     /// The file's permissions and time, or `None` to use the defaults for a new file.
     pub attributes: Option<FileAttributes>,
+    pub modes: OutputModes,
     /// The local path, if the file is a direct output: a local worker left it on this host instead
     /// of sending it to the master.
     pub direct_path: Option<PathBuf>,

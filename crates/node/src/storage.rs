@@ -35,6 +35,7 @@ use muster_store::ContentStore;
 use muster_store::content::FileUse;
 use muster_transport::runtime::ThreadPool;
 use muster_transport::runtime::stalls::Disk;
+use rustix::fs::Mode;
 use serde::{Deserialize, Serialize};
 
 pub use rclone::{Remote, rclone_configuration};
@@ -167,7 +168,8 @@ impl StampedMark {
 
 struct NewFile<'a> {
     source: &'a Path,
-    executable: bool,
+    mode: Mode,
+    directory_mode: Mode,
     mark: &'a Mark,
     replaces: Option<&'a ExistingFile>,
 }
@@ -377,7 +379,8 @@ impl SiteStorage {
         }
         let new = NewFile {
             source: &self.store.separate_path(file.digest).map_err(to_failure)?,
-            executable: write.executable,
+            mode: Mode::from_raw_mode(u32::from(write.mode) & 0o777),
+            directory_mode: Mode::from_raw_mode(u32::from(write.directory_mode) & 0o777),
             mark: &mark,
             replaces: existing.as_ref(),
         };

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use files::{DropReason, DroppedFile, Packing, ReturnedFile};
+pub use files::{DropReason, DroppedFile, OutputModes, Packing, ReturnedFile};
 pub use lower_limit::{LowerLimit, ProcessLimit};
 
 use crate::digest::Digest;
@@ -104,6 +104,7 @@ pub struct RunResult {
     /// Whether the batch system's SIGTERM may have killed a `tee` or another filter of an in-place
     /// task, in this attempt or in one that it continued, before the filter had written everything.
     pub has_lost_output: bool,
+    pub output_modes: OutputModes,
 }
 
 /// The end of an attempt that was stopped, reached its time limit, or asked to be continued from
@@ -122,7 +123,7 @@ tagged_fields!(RunResult {
     required: [interruption],
     ignorable: [
         site, basis, ran_in_bash, killed_processes, moves, kind_works_here,
-        failed_in_user_namespace, stored_at, has_lost_output
+        failed_in_user_namespace, stored_at, has_lost_output, output_modes
     ],
 });
 
@@ -148,6 +149,7 @@ impl RunResult {
             kind_works_here: false,
             failed_in_user_namespace: false,
             has_lost_output: false,
+            output_modes: OutputModes::default(),
             stored_at: Default::default(),
         }
     }

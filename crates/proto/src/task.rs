@@ -129,6 +129,10 @@ pub struct Template {
     /// `running_max` normally apply per `submit`. If `submit` is `None`, they apply per original
     /// template, so that updated and unchanged tasks still share them.
     pub first_template: Option<crate::TemplateId>,
+    /// The submitter's umask, for tasks in sandboxes. The client sets it when it sends the tasks.
+    /// Without it, the tasks get the worker's umask. Ignored when deciding whether two tasks are
+    /// the same.
+    pub umask: Option<u16>,
 }
 
 /// The pattern that represents `--output .`. It matches every name, including hidden files.
@@ -175,7 +179,8 @@ tagged_fields!(Template {
         time_need,
         failure_limit,
         submitted_options,
-        first_template
+        first_template,
+        umask
     ],
     json: legacy::task::Template,
 });
@@ -282,7 +287,7 @@ impl Command {
 }
 
 /// A file that is in the sandbox when the task starts.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct InputFile {
     /// The path in the sandbox.
     pub name: RelPath,
@@ -292,7 +297,7 @@ pub struct InputFile {
 }
 
 /// The kind of file that an input is in the sandbox.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum InputKind {
     /// A file.
     Data,
@@ -384,7 +389,9 @@ impl Dependency {
 }
 
 /// The permissions and modification time of a file.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct FileAttributes {
     /// The permission bits.
     pub mode: u16,
@@ -400,7 +407,7 @@ impl FileAttributes {
 }
 
 /// A stored file, identified by its digest, with its size.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct FileRef {
     pub digest: Digest,
     pub bytes: u64,

@@ -59,6 +59,16 @@ impl ArchiveEntry {
         })
     }
 
+    /// Returns the entry as it is called in an archive of the directory above `dir`.
+    pub(crate) fn below(&self, dir: &[u8]) -> ArchiveEntry {
+        let mut entry = self.clone();
+        let (ArchiveEntry::File { name, .. }
+        | ArchiveEntry::Directory { name, .. }
+        | ArchiveEntry::Link { name, .. }) = &mut entry;
+        *name = if name == b"./" { dir.to_vec() } else { [dir, b"/", name].concat() };
+        entry
+    }
+
     pub(crate) fn name(&self) -> &[u8] {
         match self {
             ArchiveEntry::File { name, .. }
@@ -203,7 +213,7 @@ pub(super) fn stays_inside(name: &[u8], target: &[u8]) -> bool {
 
 /// Groups sorted entries into archives. The boundaries depend only on the names, so a changed,
 /// added or removed file alters one archive, and only that archive is uploaded again.
-fn group_into_archives(entries: &[ArchiveEntry]) -> Vec<Vec<ArchiveEntry>> {
+pub(crate) fn group_into_archives(entries: &[ArchiveEntry]) -> Vec<Vec<ArchiveEntry>> {
     // An archive ends after each name whose hash is a multiple of `mean_files`. That number is a
     // power of two, so that half of the boundaries stay when it doubles in a growing directory.
     let mean_files =

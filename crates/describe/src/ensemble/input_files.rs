@@ -59,6 +59,8 @@ pub(super) struct PackedDirectory {
     pub separate: Vec<LocalFile>,
     pub archives: Vec<FileRef>,
     archive_paths: Vec<PathBuf>,
+    /// The contents of the only archive, or `None` if there are several archives.
+    pub entries: Option<Vec<ArchiveEntry>>,
 }
 
 #[derive(Debug)]
@@ -180,6 +182,7 @@ impl InputFiles {
             archives: archives.collect::<io::Result<_>>()?,
             separate: contents.separate,
             archive_paths,
+            entries: <[_; 1]>::try_from(contents.archived).ok().map(|[entries]| entries),
         });
         if self.directory_file_count >= HASHED_FILES_MAX {
             self.directories.clear();

@@ -10,7 +10,8 @@ use muster_proto::{HERE, RelPath, os_text};
 use muster_store::glob::ExcludedPaths;
 
 use super::direct_inputs::is_within;
-use super::directory_files::{ArchiveEntry, DirectoryFiles, LocalFile};
+use super::directory_files::{ArchiveEntry, DirectoryFiles, LocalFile, group_into_archives};
+use super::input_files::PackedDirectory;
 use super::{EnsembleError, InputFiles};
 use crate::sandbox_name::InvalidName;
 
@@ -20,6 +21,8 @@ pub(super) struct SandboxFiles {
     /// The paths to exclude from input directories and patterns.
     pub excluded: Arc<ExcludedPaths>,
     files: BTreeMap<RelPath, SandboxFile>,
+    /// The directories that were added, some of which may have been removed from `files` since.
+    directories: BTreeMap<RelPath, Arc<PackedDirectory>>,
     /// The names of recently added inputs, without the files inside directories. `add_explicit`
     /// uses this list to learn what its callback has added.
     added_names: Vec<RelPath>,
@@ -59,6 +62,7 @@ impl SandboxFiles {
             excluded: Arc::clone(excluded),
             task_number: number,
             files: BTreeMap::new(),
+            directories: BTreeMap::new(),
             added_names: Vec::new(),
             explicit: Vec::new(),
             software: None,
@@ -135,6 +139,7 @@ impl SandboxFiles {
             self.add_file(input_files, file_name, &file.path)?;
         }
         let archives = packed.archives.clone();
+        self.directories.insert(name.clone(), packed);
         self.insert(input_files, name.clone(), path, archives, InputKind::Archive)
     }
 
@@ -202,7 +207,8 @@ impl SandboxFiles {
         mut self,
         input_files: &mut InputFiles,
     ) -> Result<Vec<InputFile>, EnsembleError> {
-        let archived = self.take_archived();
+        let mut archived = self.take_archived();
+        archived.extend(self.take_small_directories());
         let mut inputs = Vec::new();
         for (name, SandboxFile { path, contents }) in self.files {
             let (files, kind) = match contents {
@@ -247,6 +253,23 @@ impl SandboxFiles {
         archived
     }
 
+    /// If there are too many directories for an archive each, removes the small ones and returns
+    /// their entries grouped into common archives.
+    fn take_small_directories(&mut self) -> Vec<Vec<ArchiveEntry>> {
+        if self.directories.len() <= SEPARATE_FILES_MAX {
+            return Vec::new();
+        }
+        let mut merged = Vec::new();
+        for (name, packed) in self.directories.iter().filter(|(name, _)| name.levels_up() == 0) {
+            if let Some(entries) = &packed.entries
+                && self.files.remove(name).is_some()
+            {
+                merged.extend(entries.iter().map(|entry| entry.below(&name.as_bytes())));
+            }
+        }
+        group_into_archives(&merged)
+    }
+
     fn name_conflict_error(&self, name: RelPath, other: &Path) -> EnsembleError {
         let one = self.files.get(&name).map(|existing| existing.path.clone());
         EnsembleError::SameName {
@@ -258,5 +281,5 @@ impl SandboxFiles {
     }
 }
 
-/// Maximum number of files per task that are uploaded individually.
+/// Maximum number of files, and of directories, per task that are uploaded individually.
 const SEPARATE_FILES_MAX: usize = 1_024;

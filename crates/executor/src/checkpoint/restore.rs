@@ -17,7 +17,9 @@ use rustix::fs::Mode;
 
 use super::{Layout, checkpoint_outputs};
 use crate::message::{ExecutionSpec, ExitReason};
-use crate::place_inputs::{path_of, set_attributes, staging_failure, usage_of};
+use crate::place_inputs::{
+    create_parents, path_of, set_attributes, staging_failure, unpack_archive, usage_of,
+};
 use crate::sandbox::{Sandbox, open_directory};
 
 impl Sandbox {
@@ -72,16 +74,14 @@ impl Sandbox {
     ) -> Result<(), ExitReason> {
         for input in &checkpoint.files {
             if input.kind == InputKind::Archive {
-                for name in self
-                    .unpack_archive(store, execution, input, &|name| {
-                        is_wanted(&name).then_some(name)
-                    })?
-                    .names
+                let select = |name| is_wanted(&name).then_some(name);
+                for name in
+                    unpack_archive(store, execution, self.work_dir.as_fd(), input, &select)?.names
                 {
                     self.staged.mark_restored(&name.as_bytes());
                 }
             } else if is_wanted(&input.name) {
-                self.restore_file(store, input)
+                self.restore_file(store, execution, input)
                     .map_err(|error| handle_restore_error(store, input, &error))?;
             }
         }
@@ -104,8 +104,13 @@ impl Sandbox {
         Ok(())
     }
 
-    fn restore_file(&mut self, store: &ContentStore, input: &InputFile) -> io::Result<()> {
-        self.create_parents(&input.name)?;
+    fn restore_file(
+        &mut self,
+        store: &ContentStore,
+        execution: &ExecutionSpec,
+        input: &InputFile,
+    ) -> io::Result<()> {
+        create_parents(self.work_dir.as_fd(), &input.name, execution)?;
         // Besides removing the old file, this checks that no parent directory is a symbolic link.
         self.remove_entry(&input.name)?;
         let path = path_of(&input.name);

@@ -19,7 +19,9 @@ use muster_proto::{RelPath, os_text};
 use muster_store::glob::PathPattern;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 
-use super::{Collector, PACKED_BYTES_MAX, SEPARATE_FILES_MAX, split_name, store_failure};
+use super::{
+    Collector, PACKED_BYTES_MAX, SEPARATE_FILES_MAX, attributes_of, split_name, store_failure,
+};
 use crate::checkpoint::SavedFiles;
 use crate::message::{ExecutionSpec, ExitReason};
 
@@ -133,7 +135,7 @@ impl Collector<'_> {
         let file_name = os_text::decode(file_name);
         let dir = self.open_subdirectory(parent).map_err(|_| io::ErrorKind::NotFound)?;
         let stat = rustix::fs::statat(&dir, &*file_name, AtFlags::SYMLINK_NOFOLLOW)?;
-        let attributes = self.attributes_of(&stat);
+        let attributes = attributes_of(&stat);
         if FileType::from_raw_mode(stat.st_mode) == FileType::Directory {
             return self.pack.add_directory(&name.as_bytes(), attributes);
         }

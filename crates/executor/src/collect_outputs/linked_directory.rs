@@ -16,7 +16,7 @@ use muster_store::open_within::open_within;
 use rustix::fs::{FileType, OFlags, ResolveFlags, Stat};
 
 use super::{
-    Collector, DIRECTORY_ENTRIES_MAX, FoundLink, UNDECLARED_REPORTED_MAX, resolve_name,
+    Collector, DIRECTORY_ENTRIES_MAX, FoundLink, REPORTED_LINKS_MAX, attributes_of, resolve_name,
     store_failure,
 };
 use crate::message::ExitReason;
@@ -64,7 +64,7 @@ impl Collector<'_> {
             match self.open_following_links(&name) {
                 Some((file, stat)) if file_type(&stat) == FileType::RegularFile => {
                     let bytes = stat.st_size as u64;
-                    let attributes = self.attributes_of(&stat);
+                    let attributes = attributes_of(&stat);
                     self.bytes_left =
                         self.bytes_left.checked_sub(bytes).ok_or(ExitReason::TooMuchOutput)?;
                     self.pack
@@ -79,7 +79,7 @@ impl Collector<'_> {
                     let entries = self.list_directory(dir.as_fd(), name.as_str())?;
                     if entries.is_empty() {
                         self.pack
-                            .add_directory(&name.as_bytes(), self.attributes_of(&stat))
+                            .add_directory(&name.as_bytes(), attributes_of(&stat))
                             .map_err(to_exit_reason)?;
                     }
                     for entry in entries.iter().rev() {
@@ -110,7 +110,7 @@ impl Collector<'_> {
                 && !self.open_following_links(name).is_some_and(is_file)
         });
         links.truncate(
-            UNDECLARED_REPORTED_MAX.min(FILES_PER_TASK_MAX.saturating_sub(self.listed_count())),
+            REPORTED_LINKS_MAX.min(FILES_PER_TASK_MAX.saturating_sub(self.listed_count())),
         );
         let reported_links = links.into_iter();
         self.dropped.extend(reported_links.map(DroppedFile::special));

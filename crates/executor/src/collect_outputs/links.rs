@@ -12,7 +12,7 @@ use muster_store::open_within::open_within;
 use rustix::fs::{AtFlags, FileType, OFlags, ResolveFlags};
 
 use super::link_chains::LinkChains;
-use super::{Collector, FoundLink, resolve_name, store_failure};
+use super::{Collector, FoundLink, attributes_of, resolve_name, store_failure, to_returned_file};
 use crate::message::{ExitReason, MissingReason};
 
 impl Collector<'_> {
@@ -58,7 +58,7 @@ impl Collector<'_> {
         let name = link.name.as_bytes();
         let target = rustix::fs::readlinkat(work, &*name, Vec::new())?;
         let stat = rustix::fs::statat(work, &*name, AtFlags::SYMLINK_NOFOLLOW)?;
-        let attributes = self.attributes_of(&stat);
+        let attributes = attributes_of(&stat);
         let target_name = resolve_name(&name, target.as_bytes());
         let user_has_file = |name: &RelPath| {
             self.collected_names.contains(name)
@@ -90,7 +90,7 @@ impl Collector<'_> {
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
         let imported = self.sources.store.import(path.as_ref());
         let (digest, bytes) = imported.map_err(io::Error::from)?;
-        self.outputs.push(self.to_returned_file(
+        self.outputs.push(to_returned_file(
             &link.name,
             FileRef { digest, bytes },
             &stat,

@@ -2,7 +2,7 @@
 //! outlive the worker that wrote them.
 
 use muster_proto::legacy::outputs::{self, ListLayout, OutputEntry};
-use muster_proto::outcome::{CapturedStream, Interruption};
+use muster_proto::outcome::{CapturedStream, Interruption, OutputModes};
 use muster_proto::{Digest, Span};
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -32,6 +32,8 @@ pub(super) struct LoggedExecution {
     ran_in_bash: bool,
     #[serde(deserialize_with = "default_at_end")]
     killed_processes: Vec<String>,
+    #[serde(deserialize_with = "default_at_end")]
+    output_modes: OutputModes,
 }
 
 impl From<LoggedExecution> for FinishedExecution {
@@ -57,6 +59,7 @@ impl From<LoggedExecution> for FinishedExecution {
             interruption: logged.interruption,
             ran_in_bash: logged.ran_in_bash,
             killed_processes: logged.killed_processes,
+            output_modes: logged.output_modes,
         }
     }
 }
@@ -85,6 +88,7 @@ impl Serialize for FinishedExecution {
             interruption,
             ran_in_bash,
             killed_processes,
+            output_modes,
         } = self;
         let layout = ListLayout::default();
         let list = outputs::join(outputs, dropped_files, lower_limits, &layout);
@@ -102,7 +106,7 @@ impl Serialize for FinishedExecution {
             stderr,
         );
         let trailing_fields =
-            (missing, corrupted_inputs, interruption, ran_in_bash, killed_processes);
+            (missing, corrupted_inputs, interruption, ran_in_bash, killed_processes, output_modes);
         (leading_fields, list, trailing_fields).serialize(serializer)
     }
 }

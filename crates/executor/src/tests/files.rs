@@ -1,8 +1,7 @@
 //! Tests for staging inputs, collecting outputs, and resetting the sandbox between tasks.
 //!
 //! A large input is normally a hard link to the file in the worker's store. A task may get a
-//! private copy instead, which the slot caches in `../copies`. The sandbox itself is the directory
-//! `../box`.
+//! private copy instead, which stays for the next task. The sandbox is the directory `../box`.
 
 use std::os::unix::fs::MetadataExt;
 
@@ -215,33 +214,10 @@ fn a_private_copy_is_reused_until_a_task_changes_it() {
         "rm large",
     ] {
         run_script(modification);
-        // Expect a fresh copy, with mode 644 and 2 hard links (in the sandbox and in `../copies`).
+        // Expect a fresh copy, with mode 644 and one link.
         // Comparing inode numbers would not work, because a new copy may reuse the old number.
-        run_script("[ $(stat -c %h%a large) = 2644 ]");
+        run_script("[ $(stat -c %h%a large) = 1644 ]");
     }
-    world.close();
-}
-
-#[test]
-fn a_slot_keeps_only_the_private_copies_that_several_executions_have_used() {
-    let world = World::new("kept");
-    let mut supervisor = world.supervisor(0);
-    let mut count_copies = |input: u8| {
-        let mut execution = sh("ls ../copies | wc -l");
-        let mut file = world.input("large", &input.to_string().repeat(128 << 10));
-        // An input with its own mode and modification time needs a private copy.
-        file.kind =
-            InputKind::File(muster_proto::task::FileAttributes { mode: 0o644, modified_ns: 1 });
-        execution.inputs = vec![file];
-        text(&supervisor.run(&execution).stdout).trim().to_owned()
-    };
-
-    // Seven executions use these inputs. Each execution sees its own copy and the previous
-    // execution's. Input 1 is used twice, so its copy stays, and is the third copy that the last
-    // two executions see.
-    let counts = [1, 2, 3, 1, 4, 5, 6].map(&mut count_copies);
-
-    assert_eq!(counts, ["1", "2", "2", "2", "2", "3", "3"]);
     world.close();
 }
 

@@ -183,14 +183,9 @@ impl Supervisor {
         }
     }
 
-    /// Returns the next result. Its `dropped_files` omits the files that were dropped only because
-    /// they were not declared as outputs.
     pub fn receive_result(&mut self) -> FinishedExecution {
         match self.receive() {
-            Some(FromSupervisor::Finished(mut finished)) => {
-                finished.dropped_files.retain(|file| file.reason != DropReason::Unnamed);
-                *finished
-            }
+            Some(FromSupervisor::Finished(finished)) => *finished,
             Some(FromSupervisor::CopiesKept(_)) => self.receive_result(),
             other => panic!("expected a finished execution, got {other:?}"),
         }

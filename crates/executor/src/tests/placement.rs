@@ -131,27 +131,6 @@ fn many_outputs_are_packed_into_one_archive() {
 }
 
 #[test]
-fn undeclared_files_are_reported() {
-    let world = World::new("unnamed");
-    let mut supervisor = world.supervisor(0);
-    let mut execution = with_outputs(
-        sh("mkdir -p d/__pycache__; touch a.gz d/b .c d/__pycache__/e res.1 $TMPDIR/f"),
-        &["res*"],
-    );
-    execution.inputs = vec![input_with_attributes(&world, b"in", "1")];
-    supervisor.start(&execution);
-    let Some(FromSupervisor::Finished(finished)) = supervisor.receive() else {
-        panic!("no result");
-    };
-    // `Unnamed` means that no output declares the file. Hidden files and caches are not reported.
-    let undeclared =
-        finished.dropped_files.iter().filter(|file| file.reason == DropReason::Unnamed);
-    let undeclared: Vec<&str> = undeclared.map(|output| output.name.as_str()).collect();
-    assert_eq!(undeclared, ["a.gz", "d/b"]);
-    world.close();
-}
-
-#[test]
 fn program_gets_sigterm_before_sigkill_and_saved_files_are_returned() {
     let world = World::new("grace");
     let mut supervisor = world.supervisor(0);

@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use muster_store::content::ContentError;
 use muster_store::remove_tree;
 use muster_testkit::{ProtectedTree, assert_listed};
-use rustix::fs::Mode;
 
 use super::*;
 use crate::collect_outputs::{self, OutputSources};
@@ -92,10 +91,8 @@ fn collect_while_changing(
                 let sources = OutputSources {
                     store,
                     work: dir_file.as_fd(),
-                    is_empty: false,
                     slot: dir_file.as_fd(),
                     staged: &staged,
-                    umask: Mode::empty(),
                 };
                 match collect_outputs::collect(
                     sources,

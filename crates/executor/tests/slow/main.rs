@@ -1,4 +1,4 @@
-//! The executor's tests that run many tasks: the hostile cases, and random uses of a cached tree.
+//! The executor's tests that run many tasks: the hostile cases, and random uses of reused inputs.
 //!
 //! In a task's script, `$PROTECTED` is the protected tree: a directory outside the sandbox that
 //! must not change.
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use muster_executor::*;
-use muster_proto::outcome::{CapturedStream, DropReason};
+use muster_proto::outcome::CapturedStream;
 use muster_proto::task::{
     Argv, FileAttributes, FileRef, InputFile, InputKind, OutputFile, OutputLocation, OutputNeed,
     ReturnWhen,
@@ -29,4 +29,5 @@ use self::harness::*;
 #[path = "../../src/tests/harness.rs"]
 mod harness;
 mod hostile;
+mod reused_inputs;
 mod trees;

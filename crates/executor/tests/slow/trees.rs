@@ -1,71 +1,9 @@
 //! Tests for trees: large input directories that are unpacked once and cached.
-//!
-//! Padding an archive with `TREE_PADDING` makes it large enough to be cached. Without padding, the
-//! same directory is unpacked for every execution. The cached tree must behave exactly like that
-//! uncached directory.
 
 use muster_proto::outcome::Resource;
-use muster_proto::rng::Rng;
 use muster_store::archive::ArchiveWriter;
 
 use super::*;
-
-/// Ways in which a task can use or modify its input directory `data`. Some preserve file sizes and
-/// modification times.
-const CHANGES: [&str; 14] = [
-    "true",
-    "cat data/a/f1 > /dev/null",
-    "echo more >> data/a/f1",
-    "touch -r data/b/f2 t; echo XXXX | dd of=data/b/f2 conv=notrunc status=none; touch -r t data/b/f2; rm t",
-    "touch -r data/a t; echo new > data/a/new; touch -r t data/a; rm t",
-    "rm data/b/f3",
-    "chmod 600 data/a/f0",
-    "mv data/a/f2 data/b/moved",
-    "rm -r data/b; ln -s a data/b",
-    "mv data gone",
-    "rm -r data; mkdir data; echo other > data/other",
-    "echo more >> data/large",
-    "chmod 555 data data/a",
-    "ln data/a/f3 second; echo more >> second",
-];
-
-/// A script that prints checksums of the metadata and the contents of everything in `data`.
-const LISTING: &str = "find data -printf '%p %y %m %T@ %l\\n' | sort | cksum; \
-    find data -type f | sort | xargs cat | cksum";
-
-#[test]
-fn cached_tree_behaves_like_freshly_unpacked_directory() {
-    for confinement in all_confinements() {
-        let world = World::confined(&format!("trees-{confinement:?}"), confinement);
-        let mut supervisors = [0, 1].map(|slot| world.supervisor(slot));
-        let mut uncached_slot = world.supervisor(2);
-        let mut rng = Rng::new(7);
-        for _ in 0..60 {
-            let change = *rng.pick(&CHANGES);
-            let mut execution =
-                with_outputs(sh(&format!("{LISTING}; {change}")), &["data/*/*", "data/l*e"]);
-            (execution.outputs.iter_mut()).for_each(|output| output.need = OutputNeed::Optional);
-            // Declare either both outputs or none, at random.
-            execution.outputs.truncate(rng.below(2) as usize * 2);
-            let with_padding = |padding| ExecutionSpec {
-                inputs: directory_inputs(&world, padding),
-                ..execution.clone()
-            };
-
-            let expected = uncached_slot.run(&with_padding(0));
-            let actual = supervisors[rng.below(2) as usize].run(&with_padding(TREE_PADDING));
-
-            let summarize = |finished: &FinishedExecution| {
-                let files =
-                    finished.outputs.iter().map(|output| (output.name.clone(), output.file.bytes));
-                let files = Vec::from_iter(files);
-                (finished.reason.clone(), text(&finished.stdout).to_owned(), files)
-            };
-            assert_eq!(summarize(&actual), summarize(&expected), "{confinement:?}: {change}");
-        }
-        world.close();
-    }
-}
 
 #[test]
 fn tree_is_unpacked_per_worker_with_overlay_and_per_slot_without() {
@@ -76,7 +14,7 @@ fn tree_is_unpacked_per_worker_with_overlay_and_per_slot_without() {
         // number of overlay mounts.
         let mut execution =
             sh("stat -c '%i %.Z' data/a/f1; grep -c '^muster .* overlay ' /proc/self/mounts");
-        execution.inputs = directory_inputs(&world, TREE_PADDING);
+        execution.inputs = directory_inputs(&world);
 
         let stdout =
             [0, 1, 0, 1].map(|slot| text(&supervisors[slot].run(&execution).stdout).to_owned());
@@ -94,7 +32,7 @@ fn tree_is_unpacked_per_worker_with_overlay_and_per_slot_without() {
             // Run a task, to make sure that the supervisor has processed the request.
             supervisor.sh("true");
         }
-        for dir in ["trees", "slots/0/trees", "slots/1/trees"] {
+        for dir in ["trees", "slots/0/box", "slots/1/box"] {
             let entries = fs::read_dir(world.root.join(dir)).into_iter().flatten();
             assert_eq!(entries.count(), 0, "{confinement:?}: {dir}");
         }
@@ -111,7 +49,7 @@ fn only_added_data_counts_towards_disk_quota() {
         let mut run_script = |script: &str| {
             let mut execution = sh(script);
             (execution.inputs, execution.disk_bytes_max) =
-                (directory_inputs(&world, TREE_PADDING), Some(32 << 10));
+                (directory_inputs(&world), Some(32 << 10));
             supervisor.run(&execution).reason
         };
 
@@ -140,7 +78,7 @@ fn large_input_next_to_tree_gets_its_new_mtime() {
         for seconds in [1_500_000_000, 1_600_000_000] {
             let attributes = FileAttributes { mode: 0o644, modified_ns: seconds * 1_000_000_000 };
             let mut execution = sh("stat -c '%s %Y' sample");
-            execution.inputs = directory_inputs(&world, TREE_PADDING);
+            execution.inputs = directory_inputs(&world);
             execution.inputs.push(InputFile {
                 kind: InputKind::File(attributes),
                 ..world.input("sample", &"ACGT".repeat(500_000))
@@ -155,8 +93,8 @@ fn large_input_next_to_tree_gets_its_new_mtime() {
 }
 
 /// Returns the two inputs that make up the directory `data`: the file `data/large`, and an archive
-/// of everything else. The archive has `padding` zero bytes appended.
-fn directory_inputs(world: &World, padding: usize) -> Vec<InputFile> {
+/// of everything else. Zero bytes make the archive large enough to be shared.
+fn directory_inputs(world: &World) -> Vec<InputFile> {
     let attributes = |mode| FileAttributes { mode, modified_ns: 1_500_000_000_123_456_789 };
     let mut tar_data = ArchiveWriter::new(Vec::new());
     for name in ["./", "a", "b"] {
@@ -173,12 +111,10 @@ fn directory_inputs(world: &World, padding: usize) -> Vec<InputFile> {
     }
     (tar_data.add_link(b"link", b"a/f0", attributes(0o777))).expect("writing to a Vec succeeds");
     let tar_data =
-        [tar_data.finish().expect("writing to a Vec succeeds"), vec![0; padding]].concat();
+        [tar_data.finish().expect("writing to a Vec succeeds"), vec![0; 1 << 20]].concat();
     let large = InputFile {
         kind: InputKind::File(attributes(0o640)),
         ..world.input("data/large", &"0123456789".repeat(110_000))
     };
     vec![large, archive(world, "data", &tar_data)]
 }
-
-const TREE_PADDING: usize = 1 << 20;

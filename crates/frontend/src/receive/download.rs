@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::places::UnplacedCause;
 use muster_describe::destinations::Destinations;
 use muster_proto::outcome::{
-    CapturedStream, DropReason, Outcome, OutcomeKind, ReturnedFile, RunResult,
+    CapturedStream, DropReason, Outcome, OutcomeKind, OutputModes, ReturnedFile, RunResult,
 };
 use muster_proto::task::FileRef;
 use muster_proto::{RelPath, TaskId, os_text};
@@ -56,7 +56,13 @@ pub async fn download(
         let task_destinations = LazyCell::new(|| destinations(task));
         for output in single_files(run_result) {
             if let Some((dir, name)) = task_destinations.locate(&output.name, output.location) {
-                results.entry(dir).or_default().push(result_file(task, output, name, places));
+                results.entry(dir).or_default().push(result_file(
+                    task,
+                    output,
+                    run_result.output_modes,
+                    name,
+                    places,
+                ));
             }
         }
     }
@@ -132,7 +138,13 @@ fn temporary_files(task: TaskId, run_result: &RunResult) -> [Option<ResultFile>;
             name: RelPath::new(&format!("{task}.{name}")).ok()?,
             executable: false,
         };
-        Some(ResultFile { target, task, attributes: None, direct_path: None })
+        Some(ResultFile {
+            target,
+            task,
+            attributes: None,
+            modes: run_result.output_modes,
+            direct_path: None,
+        })
     })
 }
 
@@ -151,9 +163,11 @@ async fn unpack(
     let archive = path.clone();
     let shared_places = Arc::clone(places);
     let task = archive_file.task;
-    let unpacked =
-        blocking(move || unpack_results(&archive, task, &shared_places, &destinations, durability))
-            .await;
+    let modes = archive_file.modes;
+    let unpacked = blocking(move || {
+        unpack_results(&archive, task, modes, &shared_places, &destinations, durability)
+    })
+    .await;
     // Ignore errors, because a leftover archive is removed with its directory.
     drop(std::fs::remove_file(&path));
     let unpacked = unpacked
@@ -181,6 +195,7 @@ async fn unpack(
 fn result_file(
     task: TaskId,
     output: &ReturnedFile,
+    modes: OutputModes,
     name: RelPath,
     places: &ResultPlaces,
 ) -> ResultFile {
@@ -188,6 +203,7 @@ fn result_file(
         target: DownloadTarget { name, file: output.file, executable: output.executable },
         task,
         attributes: output.attributes,
+        modes,
         direct_path: output.direct_number.and_then(|number| places.direct_path(number.get())),
     }
 }

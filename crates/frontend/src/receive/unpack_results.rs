@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_describe::destinations::Destinations;
+use muster_proto::outcome::OutputModes;
 use muster_proto::task::{FileAttributes, FileRef, OutputLocation};
 use muster_proto::{Digest, RelPath, TaskId};
 use muster_store::Durability;
@@ -46,6 +47,7 @@ pub(super) struct Unpacked {
 pub(super) fn unpack_results(
     archive_path: &Path,
     task: TaskId,
+    modes: OutputModes,
     places: &Arc<ResultPlaces>,
     destinations: &Destinations,
     durability: Durability,
@@ -53,6 +55,7 @@ pub(super) fn unpack_results(
     let mut archive = Archive::new(BufReader::new(File::open(archive_path)?));
     let mut unpacked = Unpacked::default();
     let mut batch = Vec::new();
+    let mut read_only_dirs = Vec::new();
     for entry in archive.entries()? {
         let mut entry = entry?;
         let entry_name = RelPath::of_bytes(&entry.path_bytes()).ok();
@@ -65,7 +68,8 @@ pub(super) fn unpack_results(
             continue;
         };
         let is_file = entry.header().entry_type() == EntryType::Regular;
-        let file = ResultFile {
+        let attributes = attributes_of(&mut entry)?;
+        let mut file = ResultFile {
             direct_path: None,
             target: DownloadTarget {
                 name: target,
@@ -74,11 +78,17 @@ pub(super) fn unpack_results(
                     digest: Digest([0; 32]),
                     bytes: entry.size(),
                 },
-                executable: false,
+                executable: attributes.is_executable(),
             },
             task,
-            attributes: Some(attributes_of(&mut entry)?),
+            attributes: Some(attributes),
+            modes,
         };
+        if entry.header().entry_type().is_dir() && attributes.mode & 0o700 != 0o700 {
+            // The directory gets its mode once its entries are written.
+            read_only_dirs.push((dir.clone(), file.clone()));
+            file.attributes = Some(FileAttributes { mode: attributes.mode | 0o700, ..attributes });
+        }
         let path = dir.join(path_of(&file.target.name));
         if !is_file || batch.len() == BATCH_FILES_MAX {
             unpacked.publish(std::mem::take(&mut batch));
@@ -94,6 +104,12 @@ pub(super) fn unpack_results(
         }
     }
     unpacked.publish(batch);
+    for (dir, file) in read_only_dirs.iter().rev() {
+        let opened = DownloadDir::open(dir, places, durability);
+        if let Err(error) = opened.and_then(|opened| opened.create_directory(file)) {
+            unpacked.failure.get_or_insert((dir.join(path_of(&file.target.name)), error));
+        }
+    }
     Ok(unpacked)
 }
 
@@ -123,11 +139,10 @@ fn write_entry(
 ) -> io::Result<Option<TempFile>> {
     let path = dir.join(path_of(&file.target.name));
     let dir = DownloadDir::open(dir, places, durability)?;
-    let attributes = file.attributes.unwrap_or_default();
     let kind = entry.header().entry_type();
     if kind.is_dir() {
         places.add_directory(file.task, path);
-        return dir.create_directory(&file.target.name, attributes).map(|()| None);
+        return dir.create_directory(file).map(|()| None);
     }
     if kind.is_symlink() {
         let target = entry.link_name_bytes().unwrap_or_default();

@@ -243,6 +243,8 @@ fn plan_writes(
     sequence: u64,
 ) -> Vec<OutputWrite> {
     let ran_under_foreman = foreman_peer(children, result.child).is_some();
+    let template = state.open.get(&task).and_then(|open| state.templates.get(&open.template));
+    let umask = template.and_then(|shared| shared.template.umask).unwrap_or(0o022);
     let mut writes = Vec::new();
     for destination in unwritten_destinations(state, task, &result.ran) {
         let is_other_site = children.link_to_site(&destination.place.site) != Some(result.link);
@@ -256,6 +258,9 @@ fn plan_writes(
                 last_task: state.numbering.last_used,
                 order: (state.epoch, sequence),
             };
+            let new_mode = if output.executable { 0o777 } else { 0o666 } & !umask;
+            let mode = output.attributes.map(|attributes| attributes.mode);
+            let mode = mode.filter(|mode| !result.ran.output_modes.is_default(*mode, umask));
             writes.push(OutputWrite {
                 step: place
                     .as_ref()
@@ -263,7 +268,8 @@ fn plan_writes(
                 destination: place.unwrap_or_else(|| destination.place.clone()),
                 write: FileWrite {
                     version,
-                    executable: output.executable,
+                    mode: mode.unwrap_or(new_mode),
+                    directory_mode: 0o777 & !umask,
                     sender_has_file: !ran_under_foreman,
                     bucket: None,
                 },

@@ -98,6 +98,7 @@ fn fixed_options(template: &Template) -> Template {
         in_place: None,
         software: None,
         prefers_bash: false,
+        umask: None,
         submit: None,
         submitter: None,
         output_dir: None,

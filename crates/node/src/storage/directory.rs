@@ -117,14 +117,14 @@ impl Backend for Directory {
     }
 
     fn write(&self, path: &Path, new: &NewFile<'_>, abort: &AtomicBool) -> io::Result<()> {
-        let (directory, name) = self.open_parent(path)?;
+        let (directory, name) = self.open_parent(path, new.directory_mode)?;
         // The temporary name is deterministic, so a retry removes the leftover of a killed foreman.
         let hash = blake3::hash(&[self.writer.as_bytes(), name.as_encoded_bytes()].concat());
         let temporary = format!(".muster-{}.part", &hash.to_hex()[..16]);
         rustix::fs::unlinkat(&directory, &temporary, AtFlags::empty()).ok();
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let mode = Mode::from_raw_mode(if new.executable { 0o777 } else { 0o666 });
-        let file = rustix::fs::openat(&directory, &temporary, flags, mode)?.into();
+        let file =
+            File::from(rustix::fs::openat(&directory, &temporary, flags, Mode::RUSR | Mode::WUSR)?);
         let draft = OutputDraft { file, directory, temporary, name, replaces: new.replaces };
         let source = File::open(new.source)?;
         while io::copy(&mut (&source).take(COPY_CHUNK_BYTES), &mut &draft.file)? > 0 {
@@ -137,6 +137,8 @@ impl Backend for Directory {
         // Ignore errors: if the file system has no extended attributes, the caller stores the mark
         // in the foreman's state directory instead.
         rustix::fs::fsetxattr(&draft.file, MARK_ATTRIBUTE, &mark, XattrFlags::empty()).ok();
+        // Ignore errors, because some file systems do not support permissions.
+        rustix::fs::fchmod(&draft.file, new.mode).ok();
         publish::publish(&[draft], Durability::Synced).into_iter().collect()
     }
 }
@@ -149,14 +151,20 @@ impl Directory {
     }
 
     /// Opens the parent directory of `path`, creating it if needed. Also returns the file name.
-    fn open_parent<'a>(&self, path: &'a Path) -> io::Result<(File, &'a OsStr)> {
+    fn open_parent<'a>(&self, path: &'a Path, mode: Mode) -> io::Result<(File, &'a OsStr)> {
         let (mut dir, missing) = self.open_ancestor(path)?;
         for part in missing {
-            match rustix::fs::mkdirat(&dir, part, Mode::from_raw_mode(0o777)) {
+            let result = rustix::fs::mkdirat(&dir, part, mode | Mode::RWXU);
+            match result {
                 Ok(()) | Err(Errno::EXIST) => publish::sync(&dir)?,
                 Err(errno) => return Err(errno.into()),
             }
             dir = open_in(&dir, part, OFlags::DIRECTORY)?;
+            let created_mode = Mode::from_raw_mode(dir.metadata()?.mode());
+            if result.is_ok() && !created_mode.contains(mode) {
+                // The foreman's umask has removed permissions.
+                rustix::fs::fchmod(&dir, created_mode | mode).ok();
+            }
         }
         Ok((dir, file_name_of(path)?))
     }

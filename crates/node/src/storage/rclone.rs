@@ -198,10 +198,7 @@ impl Backend for Remote {
             .args(["copyto", "--error-on-no-transfer", "--metadata"])
             .envs(NO_NEW_BUCKETS.map(|name| (name, "true")))
             .arg(format!("--metadata-set={MARK_KEY}={mark}"))
-            .arg(format!(
-                "--metadata-set=mode={}",
-                if new.executable { "100755" } else { "100644" }
-            ))
+            .arg(format!("--metadata-set=mode=100{:03o}", new.mode.as_raw_mode()))
             // When replacing, force the upload, because rclone would skip an object with the same
             // size and time. Otherwise never overwrite.
             .arg(new.replaces.map_or("--ignore-existing", |_| "--ignore-times"))

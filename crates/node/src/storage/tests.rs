@@ -154,7 +154,8 @@ impl Site {
             place: DataPlace::parse(&format!("nd:data/{name}")).unwrap(),
             write: Some(Box::new(FileWrite {
                 version,
-                executable: false,
+                mode: 0o644,
+                directory_mode: 0o755,
                 sender_has_file: true,
                 bucket: None,
             })),

@@ -131,6 +131,7 @@ pub(super) fn shared_spec(
         user_environment: start.template.variables(),
         keep_failed: start.template.keep_failed,
         prefers_bash: start.template.prefers_bash,
+        umask: start.template.umask,
         cores_milli: own_node(start).cores_milli,
         processors: start.cpus.clone(),
         // A command exchanges files with its own workers through `direct_dir`. A site's worker
@@ -452,6 +453,7 @@ fn classify(finished: FinishedExecution) -> Option<AttemptEnd> {
         dropped_files: finished.dropped_files.into(),
         lower_limits: finished.lower_limits.into(),
         interruption: finished.interruption,
+        output_modes: finished.output_modes,
         ran_in_bash: finished.ran_in_bash,
         killed_processes: finished.killed_processes.into(),
         ..RunResult::without_run(String::new(), result)

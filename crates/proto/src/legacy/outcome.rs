@@ -282,6 +282,7 @@ impl From<RunResult> for Arc<model::RunResult> {
             kind_works_here: false,
             failed_in_user_namespace: false,
             has_lost_output: false,
+            output_modes: crate::outcome::OutputModes::Unmasked,
             stored_at: Default::default(),
         })
     }

@@ -1,6 +1,8 @@
 //! The files that an attempt's result lists. A file that a task wrote is either returned as an
 //! output, or dropped when the task's sandbox is deleted.
 
+use serde::{Deserialize, Serialize};
+
 use crate::path::{HERE, RelPath};
 use crate::task::{FileAttributes, FileRef, InputFile, InputKind, OutputLocation};
 
@@ -41,6 +43,31 @@ pub enum Packing {
     Archive,
 }
 
+/// What the modes of a result's files say about the task.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OutputModes {
+    /// The result was stored by release 0.7.0 or earlier, which recorded the mode of a new file as
+    /// 666 or 777, without the umask.
+    #[default]
+    Unmasked,
+    /// The modes are those of the sandbox, and no input has changed its mode.
+    Exact,
+    /// The modes are those of the sandbox, and at least one input has changed its mode.
+    ChangedInputs,
+}
+
+impl OutputModes {
+    /// Returns whether `mode` is only what any new file or directory gets under `umask`, so that
+    /// the task need not have chosen it. A private mode always counts as chosen.
+    pub fn is_default(self, mode: u16, umask: u16) -> bool {
+        match self {
+            Self::Unmasked => matches!(mode, 0o666 | 0o777),
+            Self::Exact => mode & 0o077 != 0 && [0o666 & !umask, 0o777 & !umask].contains(&mode),
+            Self::ChangedInputs => false,
+        }
+    }
+}
+
 /// A file that a task wrote, but that was dropped instead of returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DroppedFile {
@@ -54,7 +81,8 @@ pub struct DroppedFile {
 /// The reason why a file is not returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DropReason {
-    /// The user did not name the file as an output.
+    /// The user did not name the file as an output. Only stored results of earlier releases list
+    /// such files.
     Unnamed,
     /// The file is a socket, a pipe, a device, or a symbolic link that is not followed.
     Special,

@@ -270,6 +270,7 @@ impl Bounded for Template {
         let is_text = |text: &String| text.len() <= TEXT_BYTES_MAX && !text.contains('\0');
         self.command.argv().is_none_or(|argv| !argv.is_empty())
             && self.in_place.as_ref().is_none_or(Bounded::within)
+            && self.umask.is_none_or(|umask| umask <= 0o777)
             // Standard input, output and error.
             && self.streams.len() <= 3
             && self.streams.iter().all(|path| path.len() <= PATH_BYTES_MAX)

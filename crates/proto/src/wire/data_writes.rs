@@ -42,8 +42,10 @@ pub enum StorageCheck {
 pub struct FileWrite {
     /// The contents and their origin.
     pub version: FileVersion,
-    /// Whether the file is executable.
-    pub executable: bool,
+    /// The file's permissions.
+    pub mode: u16,
+    /// The permissions of the directories that are created for the file.
+    pub directory_mode: u16,
     /// Whether the receiver can fetch the file from the sender.
     pub sender_has_file: bool,
     /// The bucket's id (see `StorageKind::Bucket`), if the receiver writes on behalf of another

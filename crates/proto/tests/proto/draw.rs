@@ -11,7 +11,7 @@ use muster_proto::legacy::outputs::{EntryKind, OutputEntry, split};
 use muster_proto::limits::{FILE_BYTES_MAX, TAIL_BYTES_MAX};
 use muster_proto::outcome::{
     ArchiveFault, AttemptEnd, AttemptReport, CapturedStream, Failure, Interruption, Loss,
-    MixedInput, Outcome, OutcomeKind, Resource, ResourceUsage, RunResult,
+    MixedInput, Outcome, OutcomeKind, OutputModes, Resource, ResourceUsage, RunResult,
 };
 use muster_proto::submit::{OutputDir, Signature, SubmitKey};
 use muster_proto::task::{
@@ -223,6 +223,7 @@ impl Draw {
             speculation: self.flag(),
             keep_failed: self.optional(|draw| Span(draw.number())),
             side_effects: self.number().is_multiple_of(2),
+            umask: self.optional(|_| 0o027),
             prefers_bash: self.number().is_multiple_of(2),
             excluded: self.list_of(3, Self::name),
             time_need: self
@@ -378,6 +379,8 @@ impl Draw {
             moves: self.pick(&[0, 1, 2]),
             kind_works_here: self.flag(),
             failed_in_user_namespace: self.flag(),
+            output_modes: [OutputModes::Unmasked, OutputModes::Exact, OutputModes::ChangedInputs]
+                [self.any_u32() as usize % 3],
             has_lost_output: self.flag(),
             stored_at: Default::default(),
             killed_processes: self.optional(|_| "sleep".to_owned()).into_iter().collect(),

@@ -538,6 +538,7 @@ pub fn run_result(result: Result<(), Failure>) -> Arc<RunResult> {
         kind_works_here: false,
         failed_in_user_namespace: false,
         has_lost_output: false,
+        output_modes: muster_proto::outcome::OutputModes::default(),
         stored_at: Default::default(),
         dropped_files: muster_proto::task::ThinVec::new(),
         lower_limits: muster_proto::task::ThinVec::new(),

@@ -32,8 +32,13 @@ pub fn write_data() -> Vec<Frame> {
         last_task: TaskId(200),
         order: (Epoch(2), 9),
     };
-    let write =
-        FileWrite { version, executable: false, sender_has_file: true, bucket: Some(DIGEST) };
+    let write = FileWrite {
+        version,
+        mode: 0o640,
+        directory_mode: 0o750,
+        sender_has_file: true,
+        bucket: Some(DIGEST),
+    };
     let frame = |write, check| {
         WriteData {
             ask: 1,

@@ -62,6 +62,7 @@ fn outcome(result: Result<(), Failure>, stdout: &str, stderr: &str) -> Outcome {
         kind_works_here: false,
         failed_in_user_namespace: false,
         has_lost_output: false,
+        output_modes: muster_proto::outcome::OutputModes::default(),
         stored_at: Default::default(),
         killed_processes: muster_proto::task::ThinVec::new(),
         dropped_files: muster_proto::task::ThinVec::new(),

@@ -9,8 +9,7 @@ use super::*;
 
 #[test]
 fn next_task_gets_intact_inputs() {
-    let cases: Vec<Case> = modified_input_cases().into_iter().chain(private_copy_cases()).collect();
-    run_cases("input", &cases);
+    run_cases("input", &modified_input_cases());
 }
 
 fn modified_input_cases() -> Vec<Case> {
@@ -64,75 +63,6 @@ fn modified_input_cases() -> Vec<Case> {
             &[],
         ),
     ]
-}
-
-/// Cases in which a task that runs as root tampers with `../copies`. There, each worker slot keeps
-/// its private copies of large inputs for later tasks.
-fn private_copy_cases() -> Vec<Case> {
-    vec![
-        case("input/copies-removed", "rm -r ../copies", &[]).needs(Root),
-        case("input/link-for-copies", "rm -r ../copies; ln -s $PROTECTED ../copies", &[])
-            .needs(Root),
-        case("input/copies-moved", "mv ../copies ../other; mkdir ../copies", &[]).needs(Root),
-        case(
-            "input/copies-written",
-            "for f in ../copies/*; do echo bad | dd of=$f conv=notrunc; done",
-            &[],
-        )
-        .needs(Root),
-        case(
-            "input/link-for-copy",
-            "for f in ../copies/*; do rm $f; ln -s $PROTECTED/precious $f; done",
-            &[],
-        )
-        .needs(Root),
-        case("input/pipe-for-copy", "for f in ../copies/*; do rm $f; mkfifo $f; done", &[])
-            .needs(Root),
-        case(
-            "input/directory-for-copy",
-            "for f in ../copies/*; do rm $f; mkdir -p $f/d; ln -s $PROTECTED $f/d/l; done",
-            &[],
-        )
-        .needs(Root),
-    ]
-}
-
-#[test]
-fn tampered_idle_copy_is_not_reused() {
-    let mut fixture = Fixture::new("lent");
-    let assert_input_is_intact = |fixture: &mut Fixture| {
-        let mut execution = fixture.build_execution("cat large", &[]);
-        // A large input with an explicit mode and time gets a private copy in `../copies`.
-        for input in &mut execution.inputs {
-            input.kind =
-                InputKind::File(FileAttributes { mode: 0o644, modified_ns: 1_000_000_000 });
-        }
-        let finished = fixture.supervisor.run(&execution);
-        let stdout_digest = finished.stdout.file.expect("long stdout is saved in the store");
-        assert!(fixture.world.contents(stdout_digest) == large_contents().as_bytes());
-    };
-    assert_input_is_intact(&mut fixture);
-    for (description, script) in [
-        ("a write", "for f in ../copies/*; do echo bad | dd of=$f conv=notrunc; done"),
-        (
-            "another file",
-            "for f in ../copies/*; do cp $f x; echo bad | dd of=x conv=notrunc; touch -r $f x; mv x $f; done",
-        ),
-        ("a link", "for f in ../copies/*; do rm $f; ln -s $PROTECTED/precious $f; done"),
-    ] {
-        // Tamper from an execution without inputs, so that the cached copy is idle while it is
-        // changed.
-        let mut execution = fixture.build_execution(script, &[]);
-        execution.inputs.clear();
-        assert_eq!(
-            fixture.supervisor.run(&execution).reason,
-            ExitReason::Exited(0),
-            "{description}"
-        );
-        assert_input_is_intact(&mut fixture);
-        fixture.assert_intact_after(description, &[]);
-    }
-    fixture.close();
 }
 
 #[test]

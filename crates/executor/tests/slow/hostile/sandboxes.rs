@@ -201,8 +201,8 @@ fn mount_cases() -> Vec<Case> {
         case("sandbox/mounted-over-slot", "mount --bind $PROTECTED ../../0 || exit 77", &[])
             .needs(Mounts),
         case(
-            "sandbox/mounted-over-copies",
-            "mkdir -p ../copies; mount --bind $PROTECTED ../copies || exit 77",
+            "sandbox/mounted-beside-it",
+            "mkdir -p ../other; mount --bind $PROTECTED ../other || exit 77",
             &[],
         )
         .needs(Mounts),

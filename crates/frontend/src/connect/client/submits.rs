@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use muster_describe::in_place::umask;
 use muster_describe::task_options::identity_of;
 use muster_history::digest::hash_prefix;
 use muster_proto::legacy::{LAST_VERSION, capabilities_of};
@@ -76,7 +77,7 @@ impl Client {
             self.check_destinations(&body.destinations).await?;
         }
         let mut ranges = Vec::new();
-        for frame in split_into_frames(&Arc::new(template.clone()), tasks)? {
+        for frame in split_into_frames(&with_umask(template, umask()), tasks)? {
             ranges.extend(self.submit_frame(frame).await?);
         }
         Ok(super::to_ranges(ranges.into_iter().flat_map(muster_proto::task_set::tasks_of)))
@@ -88,6 +89,10 @@ impl Client {
         &self,
         mut groups: Vec<TaskGroup>,
     ) -> Result<Vec<TaskRange>, ClientError> {
+        let umask = umask();
+        for group in &mut groups {
+            group.template = with_umask(&group.template, umask);
+        }
         let mut ranges = Vec::new();
         while !groups.is_empty() {
             let frame = Submit { groups: groups.clone(), ..Submit::default() };
@@ -248,6 +253,12 @@ impl Client {
         self.files.mark_submitted(&uploaded_digests);
         Ok(accepted)
     }
+}
+
+/// Gives tasks in sandboxes `umask`, unless they are copies of tasks that have a umask.
+fn with_umask(template: &Template, umask: u16) -> Arc<Template> {
+    let umask = template.in_place.is_none().then(|| template.umask.unwrap_or(umask));
+    Arc::new(Template { umask, ..template.clone() })
 }
 
 /// Splits tasks into frames. Each has at most [`BATCH_MAX`] tasks, and at most [`BODY_BYTES_MAX`]

@@ -16,10 +16,11 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::process;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use muster_describe::parallel_files;
+use muster_proto::outcome::OutputModes;
 use muster_proto::task::FileAttributes;
 use muster_proto::{Digest, RelPath, TaskId, os_text};
 use muster_store::FileSystem;
@@ -64,6 +65,8 @@ pub(crate) struct TempFile {
     bytes: u64,
     task: TaskId,
     attributes: Option<FileAttributes>,
+    /// The mode that the task has chosen, if any.
+    chosen_mode: Option<u32>,
     places: Arc<ResultPlaces>,
     /// The requested path: the download directory joined with the result's name.
     path: PathBuf,
@@ -98,7 +101,29 @@ impl ResultFile {
 
     /// A file that belongs to no task and gets the permissions of a new file.
     pub(crate) fn plain(target: &DownloadTarget) -> ResultFile {
-        ResultFile { target: target.clone(), task: TaskId(0), attributes: None, direct_path: None }
+        ResultFile {
+            target: target.clone(),
+            task: TaskId(0),
+            attributes: None,
+            modes: OutputModes::default(),
+            direct_path: None,
+        }
+    }
+
+    /// Returns the file's mode, unless any new file would get that mode. In that case the mode of a
+    /// replaced file and the directory's default ACL apply, as they do for a shell's `>`.
+    fn chosen_mode(&self) -> Option<u32> {
+        let mode = self.attributes?.mode;
+        (!self.modes.is_default(mode, *UMASK)).then_some(mode.into())
+    }
+
+    /// Returns the mode with which to create the file, before the umask is applied.
+    fn creation_mode(&self) -> u32 {
+        match self.chosen_mode() {
+            Some(_) => 0o600,
+            None if self.target.executable => 0o777,
+            None => 0o666,
+        }
     }
 }
 
@@ -125,8 +150,7 @@ impl DownloadDir {
     pub(crate) fn create_file(&self, file: &ResultFile) -> io::Result<TempFile> {
         let name = &file.target.name;
         let (dir, file_name) = self.locate(name)?;
-        let default_mode = if file.target.executable { 0o777 } else { 0o666 };
-        let (temp, temp_name) = create_temp_file(&dir, default_mode)?;
+        let (temp, temp_name) = create_temp_file(&dir, file.creation_mode())?;
         Ok(TempFile {
             dir: dir.into(),
             durability: self.durability,
@@ -141,6 +165,7 @@ impl DownloadDir {
             bytes: 0,
             task: file.task,
             attributes: file.attributes,
+            chosen_mode: file.chosen_mode(),
             places: Arc::clone(&self.places),
             path: self.path.join(path_of(name)),
         })
@@ -182,15 +207,12 @@ impl DownloadDir {
     }
 
     /// Creates a directory that is part of a task's output.
-    pub(crate) fn create_directory(
-        &self,
-        name: &RelPath,
-        attributes: FileAttributes,
-    ) -> io::Result<()> {
-        let dir = self.open_or_create_dir(name.as_str())?;
-        if !has_default_mode(attributes) {
-            let mode = Mode::from_raw_mode(u32::from(attributes.mode));
-            rustix::fs::fchmod(&dir, mode)?;
+    pub(crate) fn create_directory(&self, directory: &ResultFile) -> io::Result<()> {
+        let dir = self.open_or_create_dir(directory.target.name.as_str())?;
+        if let Some(mode) = directory.chosen_mode() {
+            // Keep the set-group-ID bit, as `chmod` does.
+            let special_bits = rustix::fs::fstat(&dir)?.st_mode & 0o7000;
+            rustix::fs::fchmod(&dir, Mode::from_raw_mode(mode | special_bits))?;
         }
         Ok(())
     }
@@ -327,14 +349,14 @@ impl TempFile {
     }
 
     /// Sets the permissions and modification time. Keeps the mode of the replaced file, unless the
-    /// task set a non-default mode.
+    /// task has chosen a mode.
     fn set_attributes(
         &self,
         attributes: FileAttributes,
         replaced_mode: Option<u32>,
     ) -> io::Result<()> {
         let mode = match replaced_mode {
-            _ if !has_default_mode(attributes) => Some(u32::from(attributes.mode)),
+            _ if self.chosen_mode.is_some() => self.chosen_mode,
             // Add an execute bit for each read bit.
             Some(replaced_mode) if attributes.is_executable() => {
                 Some(replaced_mode | (replaced_mode & 0o444) >> 2)
@@ -431,11 +453,6 @@ pub(crate) fn path_of(name: &RelPath) -> PathBuf {
     OsString::from_vec(name.as_bytes().into_owned()).into()
 }
 
-/// Whether the mode is a default mode, to which the user's umask applies.
-fn has_default_mode(attributes: FileAttributes) -> bool {
-    matches!(attributes.mode, 0o666 | 0o777)
-}
-
 fn open_directory(base: impl AsFd, path: &OsStr) -> io::Result<OwnedFd> {
     let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
     Ok(openat(base, path, flags, Mode::empty())?)
@@ -460,6 +477,8 @@ fn random_name() -> String {
     let random = RandomState::new().hash_one(process::id());
     format!(".muster-{random:016x}.part")
 }
+
+static UMASK: LazyLock<u16> = LazyLock::new(muster_describe::in_place::umask);
 
 /// Maximum number of files synced together. Each holds two file descriptors until the sync.
 pub(crate) const BATCH_FILES_MAX: usize = 32;

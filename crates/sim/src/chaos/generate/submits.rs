@@ -209,6 +209,7 @@ pub(super) fn draw_template(
         counted,
         keep_failed: rng.permille(100).then_some(Span::secs(60)),
         side_effects: rng.permille(100),
+        umask: None,
         prefers_bash: submit_number.is_multiple_of(2),
         excluded: Vec::from_iter((context.excludable.clone()).filter(|_| submit_number % 7 == 3)),
         // Only Muster sets `time_need`, when a worker's batch job ends. Users never do.

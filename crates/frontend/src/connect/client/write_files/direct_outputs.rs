@@ -9,13 +9,13 @@ use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use muster_store::content::BUFFER_BYTES;
 use rustix::fs::{CWD, Mode, renameat};
 use rustix::io::Errno;
 
-use super::{DownloadDir, TempFile, WrittenContents, path_of, random_name};
+use super::{DownloadDir, TempFile, UMASK, WrittenContents, path_of, random_name};
 use crate::places::ResultFile;
 
 impl DownloadDir {
@@ -55,10 +55,11 @@ impl DownloadDir {
             bytes: file.bytes(),
             task: file.task,
             attributes: file.attributes,
+            chosen_mode: file.chosen_mode(),
             places: Arc::clone(&self.places),
             path: self.path.join(path_of(&file.target.name)),
         };
-        let default_mode = if file.target.executable { 0o777 } else { 0o666 } & !*UMASK;
+        let default_mode = file.creation_mode() & !u32::from(*UMASK);
         if metadata.mode() & 0o7777 != default_mode {
             rustix::fs::fchmod(&temp_file.file, Mode::from_raw_mode(default_mode))?;
         }
@@ -107,5 +108,3 @@ fn has_new_file_attributes(file: &File, gid: u32, dir: &OwnedFd) -> io::Result<b
         .map_or_else(is_absent, |length| matches!(&names[..length], b"" | b"security.selinux\0"));
     Ok(gid == new_gid && default_acl.is_err_and(is_absent) && has_no_xattrs)
 }
-
-static UMASK: LazyLock<u32> = LazyLock::new(|| muster_describe::in_place::umask().into());

@@ -48,7 +48,7 @@ impl DownloadDir {
 /// Opens or creates the partial file, and locks it. Returns `None` if another command holds the
 /// lock, or the file is too long or not a regular file of `owner`.
 fn open_and_lock(dir: &File, name: &str, result: &ResultFile, owner: u32) -> Option<File> {
-    let mode = Mode::from_raw_mode(if result.target.executable { 0o777 } else { 0o666 });
+    let mode = Mode::from_raw_mode(result.creation_mode());
     let flags =
         OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = Some(File::from(openat(dir, name, flags, mode).ok()?)).filter(try_lock)?;
