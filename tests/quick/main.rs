@@ -7,6 +7,7 @@ use muster_tests::{daemon, fixture, pages, wait};
 mod exec;
 mod formats;
 mod modes;
+mod overwrite_rules;
 mod refused_syntax;
 mod reports;
 mod result_origins;

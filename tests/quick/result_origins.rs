@@ -40,19 +40,16 @@ fn the_retry_of_a_foreign_task_replaces_no_file() {
 }
 
 #[test]
-fn latest_foreign_result_wins_and_earlier_results_are_renamed() {
+fn concurrent_foreign_results_conflict() {
     let fixture = Fixture::new();
     let (_daemons, address) = start(&fixture);
-    fixture.run(format!("submit --wait {}", write_task_args("first")), SOON).ended_with(0);
-    for text in ["second", "third"] {
+    for text in ["first", "second"] {
         submit_foreign(&fixture, &address, &write_task_args(text)).ended_with(0);
     }
 
-    fixture.run("wait 2-3", SOON).ended_with(0);
+    fixture.run("wait 1-2", SOON).ended_with(1);
 
-    // Task 3 gets the name `out`. Even the result of task 1, which was already here, is renamed.
-    let contents = ["out.t1", "out.t2", "out"].map(|name| fixture.read(name));
-    assert_eq!(contents, ["first\n", "second\n", "third\n"]);
+    assert_eq!(["out", "out.t2"].map(|name| fixture.read(name)), ["first\n", "second\n"]);
 }
 
 #[test]

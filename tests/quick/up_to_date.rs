@@ -131,6 +131,41 @@ fn an_output_directory_may_be_a_link_be_read_only_or_hold_a_source() {
 }
 
 #[test]
+fn edited_outputs_and_older_files_survive_reruns_and_cleaning() {
+    for commands in [&["makeflow"][..], &["makeflow --clean", "makeflow"]] {
+        let fixture = Fixture::new();
+        let rules =
+            "a:\n\techo made > a\nd:\n\techo made | tee d/x > d/y\nb: a d\n\tcat a d/* > b\n";
+        fixture.write("Makeflow", rules);
+        fixture.write("d/older", "mine\n");
+        let clean_result = make(&fixture);
+        fixture.write("a", "edited a");
+        fixture.write("d/x", "edited x");
+
+        for command in commands {
+            let result = fixture.run(*command, LONG).ended_with(0);
+            assert!(result.stderr.contains("d/x"), "{result:?}");
+            let has_run = *command == "makeflow";
+            assert_eq!(["b", "d/y"].map(|name| fixture.work().join(name).exists()), [has_run; 2]);
+        }
+
+        assert_eq!(fixture.read("b"), clean_result);
+        let kept = ["makeflow.edited/1/a", "makeflow.edited/1/d/x"].map(|name| fixture.read(name));
+        assert_eq!(kept, ["edited a", "edited x"]);
+    }
+}
+
+#[test]
+fn garbage_collection_keeps_an_edited_file() {
+    let fixture = Fixture::new();
+    fixture.write("Makeflow", "m:\n\techo made > m\nb: m\n\tcp m b; echo edited >> m\n");
+
+    fixture.run("makeflow --gc ref_cnt", LONG).ended_with(0);
+
+    assert_eq!(fixture.read("m"), "made\nedited\n");
+}
+
+#[test]
 fn user_files_survive_failures_and_garbage_collection() {
     let fixture = Fixture::new();
     fixture.write("Makeflow", "a:\n\tfalse\nd:\n\techo 1 > d/x\nb: d\n\tcat d/x > b\n");

@@ -193,21 +193,6 @@ fn explain_accepts_the_task_names_that_a_resumed_run_has_reported() {
 }
 
 #[test]
-fn a_step_warns_of_an_old_output_until_its_failed_task_succeeds_again() {
-    let fixture = Fixture::new();
-    let warns_after = |input: &str, status| {
-        fixture.write("in", input);
-        fixture.run("run --output-on-success out 'grep good in > out'", SOON).ended_with(status);
-        let step = fixture.run("run cat out", SOON).ended_with(0);
-        step.stderr.contains("may be incomplete or outdated")
-    };
-
-    let warned = [warns_after("good", 0), warns_after("bad", 1), warns_after("good", 0)];
-
-    assert_eq!(warned, [false, true, false]);
-}
-
-#[test]
 fn a_resume_warns_if_it_appends_to_the_output_of_an_earlier_attempt() {
     for (options, script, warns) in [
         ("", "echo line >> {}.out", true),
@@ -306,23 +291,6 @@ fn submit_reports_failed_predecessors_and_suggests_projects() {
     );
     assert!(!after_end.stderr.contains("warning"), "{after_end:?}");
     assert!(typo.stderr.contains("projects on this host: p"), "{typo:?}");
-}
-
-#[test]
-fn a_step_warns_until_the_new_result_of_a_submitted_task_is_downloaded() {
-    let fixture = Fixture::new();
-    let _daemons = start_project(&fixture);
-    let warns_after = |line: &str| {
-        fixture.run(line, SOON).ended_with(0);
-        let step = fixture.run("run --resume-changed cat out", SOON).ended_with(0);
-        step.stderr.contains("may be incomplete or outdated")
-    };
-
-    let warned =
-        ["run --output out 'echo 1 > out'", "submit --output out 'echo 2 > out'", "wait all"]
-            .map(warns_after);
-
-    assert_eq!(warned, [false, true, false]);
 }
 
 #[test]

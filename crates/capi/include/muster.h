@@ -147,6 +147,11 @@ typedef struct muster_result {
    * The peak memory use of the last attempt.
    */
   int64_t memory_bytes;
+  /**
+   * The name and the actual path of each downloaded file, each followed by a NUL. An output that
+   * may not replace an existing file has a suffix in its path.
+   */
+  struct muster_bytes files;
 } muster_result;
 
 /**

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use muster_client::blocking::{Queue, TimedOut};
-use muster_client::{ConnectOptions, Error, FailureKind, LocalOptions, Outcome, Task};
+use muster_client::{
+    ConnectOptions, Error, FailureKind, FinishedTask, LocalOptions, Outcome, Task,
+};
 use muster_local::local_sites::StopMode;
 use muster_local::queue::{LocalWorkers, MasterSettings, OwningQueue};
 use muster_testkit::{SmallDisk, built_program};
@@ -52,6 +54,66 @@ fn an_output_keeps_its_mode_and_time() {
 
     let metadata = fs::metadata(dir.path().join("out")).unwrap();
     assert_eq!((metadata.mode() & 0o777, metadata.mtime()), (0o640, 1_577_836_800));
+}
+
+#[test]
+fn only_a_later_success_replaces_an_unchanged_file() {
+    let (dir, queue) = local_queue();
+    let out = dir.path().join("out");
+    let append = |line: &str| Task::shell(line).input(&out).output("out").output_dir(dir.path());
+    let read_output = |task: &FinishedTask| {
+        fs::read_to_string(task.outputs().next().expect("an output").1).unwrap()
+    };
+    fs::write(&out, "0").unwrap();
+    for _ in 0..3 {
+        queue.submit(append("printf 1 >> out")).unwrap();
+        queue.wait().unwrap().unwrap();
+    }
+    assert_eq!(fs::read_to_string(&out).unwrap(), "0111");
+
+    queue.submit(append("printf half > out; exit 1")).unwrap();
+    let Some(Err(Error::Task(failure))) = queue.wait() else { panic!("the task succeeded") };
+    assert_eq!(read_output(failure.task()), "half");
+    assert_eq!(fs::read_to_string(&out).unwrap(), "0111");
+
+    queue.submit(append(&format!("printf 2 >> out; printf edit > {}", out.display()))).unwrap();
+    assert_eq!(read_output(&queue.wait().unwrap().unwrap()), "01112");
+    assert_eq!(fs::read_to_string(&out).unwrap(), "edit");
+}
+
+#[test]
+fn concurrent_tasks_with_one_output_conflict_unless_they_wait_for_each_other() {
+    for is_chain in [true, false] {
+        let (dir, queue) = local_queue();
+        let gate = dir.path().join("gate");
+        let write = |text: &str| {
+            let line = format!(
+                "until test -e {}; do sleep 0.01; done; printf {text} > out",
+                gate.display()
+            );
+            Task::shell(line).output("out").output_dir(dir.path())
+        };
+        let first = queue.submit(write("first")).unwrap();
+        let between = queue.submit(Task::new("true").after(first)).unwrap();
+        queue.submit(if is_chain { write("last").after(between) } else { write("last") }).unwrap();
+        fs::write(&gate, "").unwrap();
+
+        let mut texts = Vec::new();
+        let mut failure_count = 0;
+        for outcome in Vec::from_iter(std::iter::from_fn(|| queue.wait())) {
+            let task = match &outcome {
+                Ok(task) => task,
+                Err(Error::Task(failure)) => failure.task(),
+                Err(error) => panic!("{error}"),
+            };
+            failure_count += usize::from(outcome.is_err());
+            texts.extend(task.outputs().map(|(_, path)| fs::read_to_string(path).unwrap()));
+        }
+
+        texts.sort();
+        assert_eq!(texts, [if is_chain { "last" } else { "first" }, "last"]);
+        assert_eq!(failure_count, usize::from(!is_chain));
+    }
 }
 
 #[test]

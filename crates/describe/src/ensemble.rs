@@ -373,15 +373,12 @@ impl Ensemble {
     /// Returns an error that names the first conflicting output.
     pub fn check_outputs(&self, output_dir: &PlaceholderText) -> Result<(), EnsembleError> {
         self.check_destinations()?;
-        // A map may overwrite its own results, and warns when it does.
+        // The tasks of a map may return equal files. Otherwise their delivery fails.
         if self.map.is_some() { Ok(()) } else { self.check_distinct_outputs(output_dir) }
     }
 
     /// Fails if two tasks declare an output file with the same path.
-    pub fn check_distinct_outputs(
-        &self,
-        output_dir: &PlaceholderText,
-    ) -> Result<(), EnsembleError> {
+    fn check_distinct_outputs(&self, output_dir: &PlaceholderText) -> Result<(), EnsembleError> {
         if self.task_count() <= 1 || self.settings.in_place.is_some() {
             return Ok(());
         }

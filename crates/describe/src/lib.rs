@@ -42,7 +42,6 @@ pub mod command_files;
 pub mod destinations;
 pub mod directory_entries;
 pub mod ensemble;
-pub mod failed_outputs;
 pub mod in_place;
 pub mod input_pattern;
 pub mod library;

@@ -142,6 +142,8 @@ pub struct JobEnd {
     pub lacks_output: bool,
     /// The checksum of the outputs that stay at the job's site, if any.
     pub site_checksum: Option<String>,
+    /// The downloaded outputs that could not have their names.
+    pub renamed: Vec<muster_frontend::places::RenamedResult>,
     pub is_cancelled: bool,
     pub stdout: Vec<u8>,
     pub stderr: Vec<u8>,

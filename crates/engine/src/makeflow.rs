@@ -38,7 +38,7 @@ use muster_workflow::makeflow::{
 use crate::jobs::{LocalJobs, send_interrupts};
 use crate::{Place, Reporter};
 
-pub use clean::{CleanWhat, clean};
+pub use clean::{CleanWhat, Cleaned, clean};
 use engine::Engine;
 use failures::Failures;
 use host_files::HostFiles;

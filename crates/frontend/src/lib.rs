@@ -31,7 +31,7 @@
 //! - Waiting for outcomes: `connect/client/outcome_watch.rs`.
 //! - Delivering results: `run/delivery.rs`, `receive/download.rs` and
 //!   `connect/client/write_files.rs`.
-//! - Whether a result overwrites a file: `places.rs`.
+//! - Whether a result overwrites a file: `places/replacement.rs`.
 //! - Notes about missing programs and unmatched patterns: `receive/notes.rs`.
 //! - Which failures share a report: `receive/failure_reports.rs`.
 //! - Task keys and live output in libraries: `queue/task_keys.rs` and `queue/live_output.rs`.

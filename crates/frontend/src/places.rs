@@ -1,43 +1,48 @@
 //! Chooses the file names for downloaded results, so that they do not overwrite the user's edits or
 //! other results.
 //!
-//! The downloader calls `ResultPlaces::choose` for each file. If the name is taken, `choose` finds
-//! out which task wrote the existing file, and the `replacement` module decides which of the two
-//! files keeps the name. The other file gets its task number as a suffix, for example
-//! `result.txt.t2`, and the user gets a note.
+//! The downloader calls `ResultPlaces::choose` for each file, for commands, libraries and workflows
+//! alike. If the name is taken, `choose` finds out which tasks have returned that path, and the
+//! `replacement` module decides which of the two files keeps the name. The other file gets its task
+//! number as a suffix, for example `result.txt.t2`.
 
-use std::collections::{BTreeSet, HashMap};
+pub mod origin;
+mod renamed;
+mod replacement;
+pub(crate) mod temporary_files;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Component, Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use muster_history::digest::truncate_digest;
 use muster_history::dirs;
-use muster_history::file_time::{FileTime, change_time, end_of_ms, file_system_time, is_after};
-use muster_history::records::deliveries::{Delivery, DeliveryFinder, ResultSource};
+use muster_history::file_time::{FileTime, file_system_time};
+use muster_history::records::deliveries::{Delivery, DeliveryFinder};
 use muster_proto::outcome::OutputModes;
 use muster_proto::task::{FileAttributes, FileRef};
+use muster_proto::task_set::TaskRange;
 use muster_proto::{Digest, RelPath, TaskId};
 use muster_transport::clock::wall_ms;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
 
-use crate::places::replacement::{ExistingFile, Provenance, TaskOrigin, Verdict, decide, is_later};
+use origin::{FileAtSubmit, TaskOrigin};
+pub use renamed::{RenameReason, RenamedResult};
+use replacement::{Collision, Verdict};
 
-/// Tracks the results that a command has written, and the results that it could not write to the
-/// requested paths.
+/// Tracks the results that a command or queue has written, and the results that it could not write
+/// to the requested paths.
 ///
-/// With `default`, results always overwrite existing files.
+/// A file of a task without an origin, such as its standard output, overwrites any existing file.
 #[derive(Debug, Default)]
 pub struct ResultPlaces {
-    /// The file system's time when the command started. Files that changed later count as edited by
-    /// the user.
-    started_at: Option<FileTime>,
-    /// Whether existing files are protected. If not, a conflict is only noted.
-    pub(crate) protects_files: bool,
+    /// The file system's time when the command started, for tasks whose submit time is unknown.
+    started_at: FileTime,
     /// Whether a failed transfer is an error. If not, it fails only the affected task.
     pub(crate) stops_at_errors: bool,
     /// The directory in which local workers leave direct outputs.
@@ -47,18 +52,32 @@ pub struct ResultPlaces {
 
 #[derive(Debug, Default)]
 struct PlacementState {
-    /// When and where each task of the current batch of downloads was submitted.
-    origins: HashMap<TaskId, TaskOrigin>,
-    /// Finds the deliveries of earlier runs. Loaded lazily.
+    /// The tasks of the current batch of downloads.
+    origins: HashMap<TaskId, Arc<TaskOrigin>>,
+    /// The direct predecessors of the latest tasks that have any.
+    predecessors: BTreeMap<TaskId, Vec<TaskRange>>,
+    /// Finds the deliveries of other commands. Loaded lazily.
     deliveries: Option<DeliveryFinder>,
+    /// Whether `deliveries` was created before the current batch, and so may lack some.
+    has_old_deliveries: bool,
     /// The most recently written results.
-    recent_results: HashMap<FileKey, WrittenResult>,
+    recent_results: HashMap<FileKey, WrittenResults>,
     /// The contents of `recent_results` when it was last full. Even older results are forgotten,
-    /// but still protected: they were written after `started_at`, so they count as user edits.
-    older_results: HashMap<FileKey, WrittenResult>,
+    /// but still protected: they are found in the records, or else count as the user's edits.
+    older_results: HashMap<FileKey, WrittenResults>,
+    /// The directories from which leftover temporary files have been removed.
+    cleaned_dirs: HashSet<(u64, u64)>,
     /// The files written for each task, until `take_files` removes them.
-    files: HashMap<TaskId, Vec<PlacedFile>>,
+    files: HashMap<TaskId, TaskFiles>,
     notes: ResultNotes,
+}
+
+/// What the delivery of one task has written.
+#[derive(Debug, Default)]
+pub struct TaskFiles {
+    pub placed: Vec<PlacedFile>,
+    /// The results that have got another name: the task's own, and those that have made way for it.
+    pub renamed: Vec<RenamedResult>,
 }
 
 /// A result file to write, with its metadata.
@@ -93,52 +112,35 @@ pub struct PlacedFile {
     /// The length of a regular file that has its final name. `None` for a directory, a symbolic
     /// link, or a file that could not be renamed.
     pub bytes: Option<u64>,
-    /// The requested path, if the result was renamed to protect a file that this command did not
-    /// write.
+    /// The requested path, if the result was renamed although it stands for that path in a resume.
     pub requested_path: Option<PathBuf>,
-    /// What the result has overwritten, if that would otherwise have been protected.
-    pub overwritten: Option<Overwritten>,
 }
 
-/// A file that a result has overwritten.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Overwritten {
-    /// A file that was changed after the task had been submitted.
-    Edit,
-    /// The result of a concurrent task, with its [`TaskOrigin::label`].
-    ResultOf(u64),
+/// The last results that this process has delivered for one path.
+#[derive(Clone, Debug, Default)]
+struct WrittenResults {
+    placed: Option<Delivery>,
+    renamed: Option<Delivery>,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct WrittenResult {
-    task: TaskId,
-    digest: Digest,
-    source: Option<ResultSource>,
-    provenance: Provenance,
-    label: u64,
-    written_at: FileTime,
-    /// Whether a conflict between two tasks has already been noted for this file.
-    has_conflict: bool,
+/// A result that is about to get its name.
+struct Incoming<'a> {
+    dir: BorrowedFd<'a>,
+    name: &'a [u8],
+    path: &'a Path,
+    origin: &'a TaskOrigin,
+    digest: u64,
 }
 
 /// A directory's device and inode, and a name in it.
 type FileKey = (u64, u64, Vec<u8>);
 
-/// Maximum number of overwritten files that a note lists.
-const REPLACED_NAMES_MAX: usize = 5;
-/// Maximum number of entries in `recent_results` (about 20 MB).
+/// Maximum number of entries in each table of `PlacementState` (about 50 MB in all).
 const RECENT_RESULTS_MAX: usize = 100_000;
 
 /// Notes about results for the user.
 #[derive(Clone, Debug, Default)]
 pub struct ResultNotes {
-    /// Results that were renamed because their name was taken.
-    pub renamed: Vec<RenamedResult>,
-    /// How many files were overwritten, and the first few paths. Counts only overwrites by tasks
-    /// that were submitted through a library or from another computer.
-    pub replaced: (usize, Vec<PathBuf>),
-    /// How many results `set_aside` has moved to another directory, and the first of them.
-    pub set_aside: Option<(u64, RenamedResult)>,
     /// Results that could not be written.
     pub unplaced: Vec<UnplacedResult>,
     /// Outputs that were left out: sockets, pipes, devices, and symbolic links that point outside
@@ -155,35 +157,6 @@ pub struct WorkerUlimit {
     /// The name of the limit, for example "open files".
     pub limit: String,
     pub value: u64,
-}
-
-/// A result that was saved under a different name.
-#[derive(Clone, Debug)]
-pub struct RenamedResult {
-    pub task: TaskId,
-    pub requested_path: PathBuf,
-    /// The actual path.
-    pub path: PathBuf,
-    pub reason: RenameReason,
-}
-
-/// The reason why a result was saved under a different name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RenameReason {
-    /// The given task has returned a file with the same name.
-    SameName(TaskId),
-    /// The user has changed the existing file since the command started or the task was submitted.
-    ChangedMeanwhile,
-    /// The existing file is the result of a later run.
-    LaterRun,
-    /// The task was submitted from another directory, and the existing file did not come from
-    /// there.
-    OtherDirectory,
-    /// The task was submitted through a library or from another computer, so it is unknown which
-    /// of the two files is the better result.
-    UnknownOrigin,
-    /// The task was interrupted, and the existing file is a complete result.
-    Interrupted,
 }
 
 /// A result that could not be written.
@@ -212,12 +185,7 @@ pub enum UnplacedCause {
 impl ResultPlaces {
     /// Creates the tracker for a command that downloads results into `dir`.
     pub fn begin(dir: &Path) -> ResultPlaces {
-        ResultPlaces {
-            started_at: Some(file_system_time(dir)),
-            protects_files: true,
-            stops_at_errors: true,
-            ..ResultPlaces::default()
-        }
+        ResultPlaces { started_at: file_system_time(dir), ..ResultPlaces::default() }
     }
 
     /// Sets the directory in which local workers leave direct outputs.
@@ -233,59 +201,35 @@ impl ResultPlaces {
     }
 
     /// Sets the origins of the tasks in the next batch of downloads.
-    pub fn set_origins(&self, origins: HashMap<TaskId, TaskOrigin>) {
-        self.lock().origins = origins;
+    pub fn set_origins(&self, origins: HashMap<TaskId, Arc<TaskOrigin>>) {
+        let mut state = self.lock();
+        for (task, origin) in origins.iter().filter(|(_, one)| !one.source.predecessors.is_empty())
+        {
+            state.predecessors.insert(*task, origin.source.predecessors.clone());
+            if state.predecessors.len() > RECENT_RESULTS_MAX {
+                state.predecessors.pop_first();
+            }
+        }
+        state.has_old_deliveries = state.deliveries.is_some();
+        state.origins = origins;
     }
 
     /// Removes and returns the paths of a task's results.
-    pub fn take_files(&self, task: TaskId) -> Vec<PlacedFile> {
+    pub fn take_files(&self, task: TaskId) -> TaskFiles {
         self.lock().files.remove(&task).unwrap_or_default()
-    }
-
-    /// Moves into `dir` the results of `task` that collided with another task's. With `--output .`
-    /// these are mostly by-products, such as `Rplots.pdf`. A file that cannot be moved stays where
-    /// it is.
-    pub(crate) fn set_aside(&self, task: TaskId, dir: &Path) {
-        let PlacementState { notes, files, .. } = &mut *self.lock();
-        notes.renamed.retain(|result| {
-            if result.task != task || !matches!(result.reason, RenameReason::SameName(_)) {
-                return true;
-            }
-            let names =
-                result.path.components().filter(|part| matches!(part, Component::Normal(_)));
-            let path = dir.join(PathBuf::from_iter(names));
-            if move_file(&result.path, &path).is_err() {
-                return true;
-            }
-            files.entry(task).or_default().retain(|file| file.path != result.path);
-            notes
-                .set_aside
-                .get_or_insert_with(|| (0, RenamedResult { path, ..result.clone() }))
-                .0 += 1;
-            false
-        });
     }
 
     /// Records a directory that a task has returned.
     pub(crate) fn add_directory(&self, task: TaskId, path: PathBuf) {
-        self.add_file(task, path, 0);
-    }
-
-    fn add_file(&self, task: TaskId, path: PathBuf, digest: u64) {
-        self.lock().files.entry(task).or_default().push(PlacedFile {
-            path,
-            digest,
-            bytes: None,
-            requested_path: None,
-            overwritten: None,
-        });
+        let file = PlacedFile { path, digest: 0, bytes: None, requested_path: None };
+        self.lock().files.entry(task).or_default().placed.push(file);
     }
 
     /// Records the length of the regular file that has just been renamed to the name that
     /// [`ResultPlaces::choose`] last returned for `task`.
     pub(crate) fn set_last_file_bytes(&self, task: TaskId, bytes: u64) {
         let mut state = self.lock();
-        if let Some(file) = state.files.get_mut(&task).and_then(|files| files.last_mut()) {
+        if let Some(file) = state.files.get_mut(&task).and_then(|files| files.placed.last_mut()) {
             file.bytes = Some(bytes);
         }
     }
@@ -315,85 +259,38 @@ impl ResultPlaces {
         task: TaskId,
         digest: Digest,
     ) -> io::Result<Vec<u8>> {
-        if !self.protects_files && !self.lock().origins.contains_key(&task) {
-            self.add_file(task, path.to_owned(), truncate_digest(digest));
+        let mut state = self.lock();
+        let Some(origin) = state.origins.get(&task).cloned() else {
             return Ok(name.to_vec());
-        }
+        };
         // Identify the directory by device and inode, because symbolic links can give it several
         // paths.
         let (device, inode) = muster_store::publish::device_and_inode(dir)?;
-        let key = |name: &[u8]| (device, inode, name.to_vec());
-        let mut state = self.lock();
-        // Rotate the two maps to bound the memory, however many results a command receives.
-        if state.recent_results.len() >= RECENT_RESULTS_MAX {
-            state.older_results = std::mem::take(&mut state.recent_results);
+        if state.cleaned_dirs.insert((device, inode)) {
+            temporary_files::remove_leftovers(dir, |task| state.origins.contains_key(&task));
         }
-        let mut origin = state.origins.get(&task).copied().unwrap_or_default();
-        // Protect changes made since the submit or the command's start, whichever is earlier.
-        origin.submitted = origin.submitted.into_iter().chain(self.started_at).min();
-        let source = origin.recorded;
-        let file_key = key(name);
-        let other = state.recent_results.get(&file_key);
-        let other = other.or_else(|| state.older_results.get(&file_key)).copied();
-        let mut result = WrittenResult {
-            task,
-            digest,
-            source,
-            provenance: origin.provenance,
-            label: origin.label,
-            written_at: end_of_ms(wall_ms()),
-            has_conflict: other.is_some_and(|other| other.has_conflict),
-        };
-        let overwritten = origin.submitted.filter(|_| !self.protects_files);
-        let overwritten = overwritten.and_then(|since| result.overwrites(dir, name, other, since));
-        let existing = match other {
-            _ if !self.protects_files => None,
-            // A repeated download, or equal contents: replacing the file loses nothing.
-            Some(other) if other.task == task || other.digest == digest => None,
-            // What was just placed may equal a later run's result, and then counts as that result.
-            Some(other) => state
-                .classify_existing(dir, name, path, origin, digest)
-                .filter(|file| file.is_later_than(origin))
-                .or(Some(ExistingFile::JustPlaced(other.task, other.source, other.provenance))),
-            None => state.classify_existing(dir, name, path, origin, digest),
-        };
-        let mut reason = None;
-        match existing.map_or(Verdict::Replace, |file| decide(task, origin, file)) {
-            Verdict::Keep(rename_reason) => reason = Some(rename_reason),
-            Verdict::MoveAside(outdated) => state.rename_outdated(dir, name, path, outdated)?,
-            Verdict::ReplaceAndName => {
-                let (count, first_paths) = &mut state.notes.replaced;
-                first_paths
-                    .extend((first_paths.len() < REPLACED_NAMES_MAX).then(|| path.to_owned()));
-                *count += 1;
-            }
-            Verdict::Replace => {}
-        }
-        let mut chosen_name = name.to_vec();
-        let mut chosen_path = path.to_owned();
-        if reason.is_some() {
-            chosen_name = name_with_task_suffix(name, task);
-            chosen_path.set_file_name(OsStr::from_bytes(&chosen_name));
-        }
-        let previous = state.recent_results.insert(key(&chosen_name), result);
-        if let Some(reason) = reason.filter(|_| previous.is_none()) {
-            state.notes.renamed.push(RenamedResult {
-                task,
-                requested_path: path.to_owned(),
-                path: chosen_path.clone(),
-                reason,
-            });
-        }
-        let is_displaced =
-            !matches!(reason, None | Some(RenameReason::SameName(_) | RenameReason::Interrupted));
-        state.files.entry(task).or_default().push(PlacedFile {
-            path: chosen_path,
-            digest: truncate_digest(digest),
-            bytes: None,
-            requested_path: is_displaced.then(|| path.to_owned()),
-            overwritten,
+        let key = (device, inode, name.to_vec());
+        let mut written = state.take_written(&key);
+        let incoming =
+            Incoming { dir, name, path, origin: &origin, digest: truncate_digest(digest) };
+        let verdict = state.judge(&incoming, &written, self.started_at);
+        let delivery = Some(Delivery {
+            source: Arc::clone(&origin.source),
+            digest: incoming.digest,
+            at_ms: wall_ms(),
+            sibling_files: Arc::default(),
         });
-        Ok(chosen_name)
+        match verdict {
+            Verdict::Keep(_) => written.renamed = delivery,
+            // The file stays a successful result if an unsuccessful task returns the same contents.
+            Verdict::Replace
+                if !origin.source.has_succeeded
+                    && written.placed.as_ref().is_some_and(|old| old.digest == incoming.digest) => {
+            }
+            Verdict::Replace | Verdict::MoveAside(_) => written.placed = delivery,
+        }
+        state.recent_results.insert(key, written);
+        state.apply(verdict, &incoming)
     }
 
     fn lock(&self) -> MutexGuard<'_, PlacementState> {
@@ -402,129 +299,166 @@ impl ResultPlaces {
     }
 }
 
-impl WrittenResult {
-    /// Returns what is lost if this result overwrites `name`. `other` is the last result that was
-    /// written there, and `submitted` is when this result's task was submitted.
-    fn overwrites(
-        &mut self,
-        dir: BorrowedFd<'_>,
-        name: &[u8],
-        other: Option<WrittenResult>,
-        submitted: FileTime,
-    ) -> Option<Overwritten> {
-        if let Some(other) =
-            other.filter(|other| other.task != self.task && other.written_at > submitted)
-        {
-            let is_new = !std::mem::replace(&mut self.has_conflict, true);
-            return is_new.then_some(Overwritten::ResultOf(other.label));
-        }
-        let stat = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
-        let contents =
-            (change_time(&stat) > submitted).then(|| read_digest(dir, name, &stat))??;
-        let is_result =
-            contents == self.digest || other.is_some_and(|other| other.digest == contents);
-        (!is_result).then_some(Overwritten::Edit)
-    }
-}
-
 impl PlacementState {
-    /// Renames the outdated result of `task` by appending its task id.
-    fn rename_outdated(
-        &mut self,
-        dir: BorrowedFd<'_>,
-        name: &[u8],
-        path: &Path,
-        task: TaskId,
-    ) -> io::Result<()> {
-        let new_name = name_with_task_suffix(name, task);
-        match rustix::fs::renameat(dir, name, dir, &*new_name) {
-            Ok(()) => self.notes.renamed.push(RenamedResult {
-                task,
-                requested_path: path.to_owned(),
-                path: path.with_file_name(OsStr::from_bytes(&new_name)),
-                reason: RenameReason::LaterRun,
-            }),
-            Err(rustix::io::Errno::NOENT) => {}
-            Err(error) => return Err(error.into()),
+    /// Removes and returns what this process has written to a path, and keeps the tables bounded.
+    fn take_written(&mut self, key: &FileKey) -> WrittenResults {
+        if self.recent_results.len() >= RECENT_RESULTS_MAX {
+            self.older_results = std::mem::take(&mut self.recent_results);
+            self.cleaned_dirs.clear();
         }
-        Ok(())
+        let recent = self.recent_results.remove(key);
+        recent.or_else(|| self.older_results.remove(key)).unwrap_or_default()
     }
 
-    /// Classifies an existing file that this command did not write. Returns `None` if there is no
-    /// file, or if it is safe to overwrite.
-    fn classify_existing(
+    /// Decides what happens to the file that has the result's name.
+    fn judge(
         &mut self,
-        dir: BorrowedFd<'_>,
-        name: &[u8],
-        path: &Path,
-        origin: TaskOrigin,
-        digest: Digest,
-    ) -> Option<ExistingFile> {
-        let stat = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
-        let is_changed = origin.submitted.is_some_and(|since| change_time(&stat) > since);
-        // Fast path: an unchanged file needs protection only if a later run delivered it. If there
-        // is no such delivery, `?` returns `None` (safe to overwrite) without reading the file.
-        if !is_changed && !origin.is_interrupted && origin.provenance == Provenance::Here {
-            let incoming = origin.recorded?;
-            self.deliveries_to(path, incoming.run)
-                .iter()
-                .find(|delivery| is_later(delivery.source, incoming))?;
-        }
-        let contents = read_digest(dir, name, &stat);
-        if contents == Some(digest) {
-            return None;
-        }
-        // Search the deliveries of all runs, from run 0. Match them by contents, so that `chmod` or
-        // `touch` does not make a file count as edited.
-        let delivery = self
-            .deliveries_to(path, 0)
-            .iter()
-            .rfind(|delivery| contents.map(truncate_digest) == Some(delivery.digest));
-        Some(delivery.map_or(ExistingFile::Unknown { is_since_submit: is_changed }, |delivery| {
-            ExistingFile::Delivered {
-                source: delivery.source,
-                is_since_submit: is_changed
-                    && origin.submitted.is_some_and(|since| !is_after(since, delivery.at_ms)),
+        incoming: &Incoming<'_>,
+        written: &WrittenResults,
+        started_at: FileTime,
+    ) -> Verdict {
+        let mut found = stat(incoming.dir, incoming.name);
+        while let Some(before) = found.filter(|_| !incoming.origin.is_watched(incoming.path)) {
+            let is_changed = incoming.origin.has_changed(incoming.path, &before, started_at);
+            let verdict = self.judge_existing(incoming, written, &before, is_changed);
+            if verdict == Verdict::Keep(RenameReason::Edited) && self.has_old_deliveries {
+                // Another command may have delivered the file since the records were read.
+                self.has_old_deliveries = false;
+                self.deliveries = None;
+                continue;
             }
-        }))
+            // Reading the file and the records takes time, in which the file may change again.
+            found = stat(incoming.dir, incoming.name);
+            if matches!(verdict, Verdict::Keep(_))
+                || found.as_ref().map(FileAtSubmit::of) == Some(FileAtSubmit::of(&before))
+            {
+                return verdict;
+            }
+        }
+        Verdict::Replace
     }
 
-    /// Returns the recorded downloads to `path`. Runs before `first_run` may be missing. Ignores
-    /// unreadable records, because files are then still protected by their change times.
-    fn deliveries_to(&mut self, path: &Path, first_run: u64) -> &[Delivery] {
-        let (Ok(state), Ok(path)) = (dirs::state(), std::path::absolute(path)) else {
-            return &[];
-        };
-        let finder = self.deliveries.get_or_insert_with(|| DeliveryFinder::new(&state));
-        finder
-            .read(path.parent().unwrap_or(&path), first_run)
-            .map_or(&[], |deliveries| deliveries.to(&path))
+    fn judge_existing(
+        &mut self,
+        incoming: &Incoming<'_>,
+        written: &WrittenResults,
+        stat: &Stat,
+        is_changed: bool,
+    ) -> Verdict {
+        let Incoming { origin, digest, .. } = *incoming;
+        let source = &origin.source;
+        // In the usual rerun, only a result of this run or a later one could be worth keeping.
+        let is_plain_rerun = !is_changed && source.has_succeeded && !origin.is_from_elsewhere;
+        if is_plain_rerun && source.row.is_none() {
+            return Verdict::Replace;
+        }
+        let first_run = if is_plain_rerun { source.run() } else { 0 };
+        let path = std::path::absolute(incoming.path).unwrap_or_default();
+        if self.deliveries.is_none() {
+            self.deliveries = dirs::state().ok().map(|state| DeliveryFinder::new(&state));
+        }
+        // Ignore unreadable records, because files are then still protected by their change times.
+        let recorded = (self.deliveries.as_mut())
+            .and_then(|finder| finder.read(path.parent()?, first_run).ok());
+        let recorded = recorded.into_iter().flat_map(|recorded| recorded.versions_of(&path));
+        let versions = written.placed.iter().chain(&written.renamed).chain(recorded);
+        let versions = Vec::from_iter(versions.filter(|version| version.source.run() >= first_run));
+        if is_plain_rerun && versions.is_empty() {
+            return Verdict::Replace;
+        }
+        Collision {
+            path: &path,
+            origin,
+            digest,
+            contents: read_digest(incoming.dir, incoming.name, stat),
+            is_changed,
+            versions: &versions,
+            predecessors: &self.predecessors,
+        }
+        .decide()
+    }
+
+    /// Records the result, renames the existing file if necessary, and returns the result's name.
+    fn apply(&mut self, verdict: Verdict, incoming: &Incoming<'_>) -> io::Result<Vec<u8>> {
+        let Incoming { dir, path, digest, .. } = *incoming;
+        let task = incoming.origin.source.task;
+        let mut name = incoming.name.to_vec();
+        let mut file = PlacedFile { path: path.into(), digest, bytes: None, requested_path: None };
+        match verdict {
+            Verdict::Replace => {}
+            Verdict::Keep(reason) => {
+                let renamed;
+                (name, renamed) = incoming.rename(task, Some(digest), reason);
+                file.path.clone_from(&renamed.path);
+                if !matches!(reason, RenameReason::Conflict(_) | RenameReason::Unsuccessful) {
+                    file.requested_path = Some(path.into());
+                }
+                self.files.entry(task).or_default().renamed.push(renamed);
+            }
+            Verdict::MoveAside(other) => {
+                let (new_name, renamed) = incoming.rename(other, None, RenameReason::LaterTask);
+                rustix::fs::renameat(dir, incoming.name, dir, &*new_name)?;
+                // If the other task is in this batch, its record and its result get the new path.
+                let others =
+                    self.files.get_mut(&other).into_iter().flat_map(|files| &mut files.placed);
+                let mut reporter = task;
+                for moved in others.filter(|moved| moved.path == path) {
+                    moved.requested_path =
+                        Some(std::mem::replace(&mut moved.path, renamed.path.clone()));
+                    reporter = other;
+                }
+                self.files.entry(reporter).or_default().renamed.push(renamed);
+            }
+        }
+        self.files.entry(task).or_default().placed.push(file);
+        Ok(name)
     }
 }
 
-/// Moves a file, copying it if it cannot be renamed, as across file systems.
-fn move_file(from: &Path, to: &Path) -> io::Result<()> {
-    std::fs::create_dir_all(to.parent().unwrap_or(to))?;
-    std::fs::rename(from, to).or_else(|_| {
-        std::fs::copy(from, to)?;
-        File::open(to)?.sync_all()?;
-        std::fs::remove_file(from)
-    })
+impl Incoming<'_> {
+    /// Finds another name for a file of `task`. The name is free, or has the contents `digest`
+    /// already. Task numbers repeat between masters, so `out.t1` may be followed by `out.t1.2`.
+    fn rename(
+        &self,
+        task: TaskId,
+        digest: Option<u64>,
+        reason: RenameReason,
+    ) -> (Vec<u8>, RenamedResult) {
+        let mut name = [self.name, format!(".{task}").as_bytes()].concat();
+        let mut count = 1;
+        while let Some(taken) = stat(self.dir, &name)
+            && (digest.is_none() || read_digest(self.dir, &name, &taken) != digest)
+        {
+            count += 1;
+            name = [self.name, format!(".{task}.{count}").as_bytes()].concat();
+        }
+        // If the path is a symbolic link of the user's, the file is beside the link's target.
+        let is_followed = stat(self.dir, self.name).is_some_and(|existing| !is_link(&existing));
+        let target = (is_followed && self.path.is_symlink()).then(|| self.path.canonicalize().ok());
+        let beside = target.flatten().unwrap_or_else(|| self.path.into());
+        let path = beside.with_file_name(OsStr::from_bytes(&name));
+        (name, RenamedResult { task, requested_path: self.path.into(), path, reason })
+    }
 }
 
-fn name_with_task_suffix(name: &[u8], task: TaskId) -> Vec<u8> {
-    [name, format!(".{task}").as_bytes()].concat()
+fn stat(dir: BorrowedFd<'_>, name: &[u8]) -> Option<Stat> {
+    rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).ok()
 }
 
-/// Returns the digest of `name`, if that is a regular file which can be read.
-fn read_digest(dir: BorrowedFd<'_>, name: &[u8], stat: &Stat) -> Option<Digest> {
-    let hash = || -> io::Result<Digest> {
+fn is_link(stat: &Stat) -> bool {
+    FileType::from_raw_mode(stat.st_mode).is_symlink()
+}
+
+/// Returns the truncated digest of a regular file's contents, or of a symbolic link's target.
+fn read_digest(dir: BorrowedFd<'_>, name: &[u8], stat: &Stat) -> Option<u64> {
+    let hash = if is_link(stat) {
+        blake3::hash(rustix::fs::readlinkat(dir, name, Vec::new()).ok()?.as_bytes())
+    } else if FileType::from_raw_mode(stat.st_mode).is_file() {
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let file = File::from(rustix::fs::openat(dir, name, flags, Mode::empty())?);
-        let hash = blake3::Hasher::new().update_reader(file)?.finalize();
-        Ok(Digest(*hash.as_bytes()))
+        let file = File::from(rustix::fs::openat(dir, name, flags, Mode::empty()).ok()?);
+        blake3::Hasher::new().update_reader(file).ok()?.finalize()
+    } else {
+        return None;
     };
-    FileType::from_raw_mode(stat.st_mode).is_file().then(hash)?.ok()
+    Some(truncate_digest(Digest(*hash.as_bytes())))
 }
-
-pub mod replacement;

@@ -22,6 +22,7 @@ mod state;
 mod submission_log;
 mod task_error;
 mod task_keys;
+mod task_origin;
 mod unsent_tasks;
 
 use std::io;

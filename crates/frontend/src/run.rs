@@ -85,9 +85,6 @@ pub struct RunPolicy {
     pub lists_successes: bool,
     /// Whether the caller sends the planned tasks itself, as a queue does among its other tasks.
     pub has_own_sender: bool,
-    /// Whether a result overwrites an edited file or another task's result, with a warning. If not,
-    /// both files are kept.
-    pub overwrites_files: bool,
     /// Whether the caller acknowledges a result, once the application has accepted it. If not, a
     /// result is acknowledged as soon as it is recorded.
     pub acknowledges_late: bool,
@@ -102,12 +99,11 @@ pub struct RunPolicy {
 }
 
 impl RunPolicy {
-    /// Returns the policy that the libraries were released with.
+    /// Returns the policy of the libraries.
     pub(crate) fn of_queue(master_use: MasterUse) -> RunPolicy {
         RunPolicy {
             master_use,
             has_own_sender: true,
-            overwrites_files: true,
             acknowledges_late: true,
             stops_at_errors: false,
             keeps_unrecorded_results: false,
@@ -128,7 +124,6 @@ impl Default for RunPolicy {
             collects_all_users: false,
             lists_successes: false,
             has_own_sender: false,
-            overwrites_files: false,
             acknowledges_late: false,
             stops_at_errors: true,
             keeps_unrecorded_results: true,
@@ -170,7 +165,7 @@ pub enum Arrival {
 /// The information to show the user when a run finishes.
 #[derive(Debug)]
 pub struct RunReport {
-    /// Notes about renamed, overwritten and skipped files.
+    /// Notes about skipped files and resource limits.
     pub notes: ResultNotes,
     /// The results that could not be written.
     pub unplaced: UnplacedResults,

@@ -25,8 +25,12 @@ pub fn end_of_ms(ms: u64) -> FileTime {
 
 /// Whether a file time is later than `ms`, in milliseconds since 1970.
 pub fn is_after(time: FileTime, ms: u64) -> bool {
-    let (seconds, nanoseconds) = time;
-    seconds * 1_000 + nanoseconds / 1_000_000 > ms as i64
+    to_ms(time) > ms as i64
+}
+
+/// Converts a file time to milliseconds since 1970.
+pub fn to_ms((seconds, nanoseconds): FileTime) -> i64 {
+    seconds * 1_000 + nanoseconds / 1_000_000
 }
 
 /// Returns when a file or its attributes last changed.

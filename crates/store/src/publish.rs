@@ -86,7 +86,7 @@ pub fn write_file(
     write: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let temporary = dir.join(format!(".muster-{:08x}.part", disk::random_u32()?));
+    let temporary = dir.join(temporary_name(format_args!("{:08x}", disk::random_u32()?)));
     let mut draft = PathDraft {
         directory: File::open(dir)?,
         file: File::create_new(&temporary)?,
@@ -96,6 +96,16 @@ pub fn write_file(
     let result =
         write(&mut draft.file).and_then(|()| publish(&[draft], durability).into_iter().collect());
     result.inspect_err(|_| drop(fs::remove_file(temporary)))
+}
+
+/// Returns the name of a file that is still being written.
+pub fn temporary_name(unique_part: impl std::fmt::Display) -> String {
+    format!(".muster-{unique_part}.part")
+}
+
+/// Returns whether a file name comes from [`temporary_name`]. Such a file is never an input.
+pub fn is_temporary_name(name: &[u8]) -> bool {
+    name.starts_with(b".muster-") && name.ends_with(b".part")
 }
 
 /// Creates a directory and its parents, and syncs the new entries if `durability` requires.

@@ -4,6 +4,7 @@ use std::ffi::c_int;
 
 use muster_frontend::StreamContents;
 use muster_frontend::queue::{EndedTask, TaskError};
+use muster_proto::os_text;
 use muster_proto::outcome::Failure;
 
 use crate::text::OwnedText;
@@ -47,6 +48,9 @@ pub struct muster_result {
     pub cpu_seconds: f64,
     /// The peak memory use of the last attempt.
     pub memory_bytes: i64,
+    /// The name and the actual path of each downloaded file, each followed by a NUL. An output that
+    /// may not replace an existing file has a suffix in its path.
+    pub files: muster_bytes,
 }
 
 /// Frees a result and its strings.
@@ -65,6 +69,11 @@ impl muster_result {
             muster_bytes { length: bytes.len(), data: OwnedText::new(bytes) }
         };
         let [output, errors] = [&ended.downloaded.stdout, &ended.downloaded.stderr].map(read);
+        let files = ended.downloaded.outputs.iter().filter_map(|output| {
+            let path = output.path.as_ref()?.as_os_str().as_encoded_bytes();
+            Some([&*os_text::decode(&output.name), b"\0", path, b"\0"].concat())
+        });
+        let files = Vec::from_iter(files.flatten());
         muster_result {
             id: ended.record.number.cast_signed(),
             ok: ended.error.is_none().into(),
@@ -84,6 +93,7 @@ impl muster_result {
             seconds: ended.usage.wall.as_secs_f64(),
             cpu_seconds: ended.usage.cpu.as_secs_f64(),
             memory_bytes: ended.usage.rss_bytes_max.cast_signed(),
+            files: muster_bytes { length: files.len(), data: OwnedText::new(files) },
         }
     }
 }

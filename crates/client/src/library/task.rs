@@ -160,8 +160,10 @@ impl Task {
     }
 
     /// Declares a file or directory that the task must write. It is downloaded to the same relative
-    /// path, overwriting an existing file. `*`, `?` and `[]` are wildcards, and `**` matches any
-    /// directories.
+    /// path. `*`, `?` and `[]` are wildcards, and `**` matches any directories.
+    ///
+    /// If the file there has changed since the submit, or this task fails, the output may get a
+    /// suffix. [`FinishedTask::outputs`](crate::FinishedTask::outputs) has its actual path.
     pub fn output(self, name: impl AsRef<Path>) -> Task {
         self.with_option("output", text(name.as_ref()))
     }

@@ -15,12 +15,6 @@ use super::Ensemble;
 use crate::arguments::{CommandWord, Row};
 
 impl Ensemble {
-    /// Returns the targets of all `>` redirections in the first `CHECKED_ROWS_MAX` commands.
-    pub(crate) fn redirected_paths(&self) -> BTreeSet<String> {
-        let words = self.first_rows().flat_map(|row| self.command_pattern.all_words(&row));
-        words.filter(is_written).map(|word| word.text).collect()
-    }
-
     /// Returns the non-empty declared outputs to which the task at `position` appends with `>>`. A
     /// resume warns about these files, because they still hold the lines of an earlier attempt.
     ///

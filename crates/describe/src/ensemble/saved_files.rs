@@ -55,7 +55,7 @@ impl Ensemble {
             let last_delivery =
                 deliveries.to(&path).last().filter(|delivery| delivery.sibling_files.len() > 1);
             let Some(delivery) =
-                last_delivery.filter(|delivery| !handled_tasks.contains(&delivery.source))
+                last_delivery.filter(|delivery| !handled_tasks.contains(&&delivery.source))
             else {
                 continue;
             };
@@ -75,7 +75,7 @@ impl Ensemble {
                 for (sibling_name, sibling) in sandbox_names_of(delivery, &name, &path) {
                     sandbox_files.add_path(input_files, &sibling_name, sibling)?;
                 }
-                handled_tasks.push(delivery.source);
+                handled_tasks.push(&delivery.source);
             } else if !sandbox_files
                 .explicit_names()
                 .iter()
@@ -86,7 +86,7 @@ impl Ensemble {
                     "{} is not sent: it comes from an unsuccessful task of run {}, whose other \
                      files have changed since. Add --input to send it anyway",
                     printable(name.as_str()),
-                    delivery.source.run
+                    delivery.source.run()
                 ));
             }
         }

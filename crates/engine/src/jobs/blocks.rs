@@ -177,6 +177,7 @@ fn compute_blocks(
             lacks_input: false,
             lacks_output: false,
             site_checksum: None,
+            renamed: Vec::new(),
             is_cancelled: false,
             number,
             failure,

@@ -187,6 +187,7 @@ fn wait(mut running: RunningJob, clock: &Clock, streams: &mut [File; 2]) -> JobE
         lacks_input: false,
         lacks_output: false,
         site_checksum: None,
+        renamed: Vec::new(),
         number: running.job.number,
         failure,
         skipped: None,

@@ -508,6 +508,7 @@ fn to_job_end(ended: EndedTask) -> JobEnd {
         stdout: read(&ended.downloaded.stdout),
         stderr,
         wall: ended.usage.wall,
+        renamed: ended.downloaded.renamed,
     }
 }
 

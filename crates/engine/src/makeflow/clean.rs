@@ -1,5 +1,6 @@
 //! Deletes the files that a workflow created.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::PermissionsExt as _;
@@ -12,14 +13,16 @@ use muster_history::paths::local_path;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
+use muster_workflow::makeflow::directories::plain_name;
 use muster_workflow::makeflow::jx::Decimals;
-use muster_workflow::makeflow::log::{self, RuleTask};
+use muster_workflow::makeflow::log::{self, Logged, RuleTask};
 use muster_workflow::makeflow::{Action, Makeflow};
 
 use super::file_log::lock;
 use super::nested_command::{count_nested, nested_command, own_program};
 use super::nesting::Nesting;
 use super::nesting_check::is_too_deep;
+use super::resume::read_outputs;
 use super::{MakeflowOptions, read_workflow};
 
 /// Which generated files `--clean` removes.
@@ -35,22 +38,34 @@ pub enum CleanWhat {
     Cache,
 }
 
-/// Removes generated files, and with `CleanWhat::All` also the log. Returns the number of outputs
-/// removed.
+/// What `--clean` has done.
+#[derive(Debug, Default)]
+pub struct Cleaned {
+    /// The number of outputs that were removed.
+    pub removed_count: usize,
+    /// The files that stay, because they have changed since their rules wrote them.
+    pub edited: Vec<String>,
+    /// The outputs that stay, because they hold files that the workflow did not write.
+    pub foreign: Vec<String>,
+}
+
+/// Removes the unchanged files that the workflow wrote, and with `CleanWhat::All` also the log.
 ///
 /// # Errors
 /// Fails if a file cannot be removed, or the workflow is running.
-pub fn clean(options: &MakeflowOptions, scope: CleanWhat) -> Result<usize, CommandError> {
+pub fn clean(options: &MakeflowOptions, scope: CleanWhat) -> Result<Cleaned, CommandError> {
     let log = &options.log;
     let (makeflow, graph) = &read_workflow(&options.file, &options.language, log)?;
     let nesting = Nesting::of_this_process(&options.file, log, makeflow);
     // If a rule of an outer workflow started this run and both use the same log, leave the cleaning
     // to the outer workflow.
     if nesting.shares_log() {
-        return Ok(0);
+        return Ok(Cleaned::default());
     }
     let open_log = fs::File::options().append(true).open(log).ok();
     open_log.as_ref().map(|file| lock(file, log)).transpose()?;
+    let mut logged = log::read(&String::from_utf8_lossy(&fs::read(log).unwrap_or_default()));
+    let (outputs, ..) = read_outputs(log, makeflow, graph, &mut logged);
     if scope == CleanWhat::All && !is_too_deep(makeflow, nesting.depth()) {
         clean_nested(makeflow, &nesting)?;
     }
@@ -62,8 +77,8 @@ pub fn clean(options: &MakeflowOptions, scope: CleanWhat) -> Result<usize, Comma
     for output in makeflow.outputs.iter().flatten() {
         is_intermediate_file[*output as usize] = false;
     }
-    let mut removed_count = 0;
-    for (number, rule) in makeflow.rules.iter().enumerate() {
+    let mut selected = BTreeMap::new();
+    for (number, rule) in (0..).zip(&makeflow.rules) {
         for output in &rule.outputs {
             let is_intermediate = is_intermediate_file[output.file as usize];
             let is_selected = match scope {
@@ -73,17 +88,31 @@ pub fn clean(options: &MakeflowOptions, scope: CleanWhat) -> Result<usize, Comma
                 CleanWhat::Cache => false,
             };
             if is_selected && graph.producer_of(makeflow, output.file).is_some() {
-                removed_count += usize::from(remove(&local_path(makeflow.name(output)))?);
+                selected.insert(plain_name(makeflow.name(output)), number);
             }
         }
         if scope == CleanWhat::All {
-            remove(&failed_directory(number))?;
+            remove(&failed_directory(number as usize))?;
+        }
+    }
+    let mut cleaned = Cleaned::default();
+    // The log keeps the outputs with edited files, so that the next run still recognises them.
+    let mut kept_lines = String::new();
+    // In reverse order, an output comes before the directory that contains it.
+    for (name, number) in selected.into_iter().rev() {
+        let (has_removed, edited) = outputs.clean(number, name)?;
+        cleaned.removed_count += usize::from(has_removed);
+        if !edited.is_empty() {
+            kept_lines += &outputs.lines(number);
+            cleaned.edited.extend(edited);
+        } else if local_path(name).exists() {
+            cleaned.foreign.push(name.to_owned());
         }
     }
     if scope == CleanWhat::All {
-        remove_log(log)?;
+        remove_log(log, logged, kept_lines)?;
     }
-    Ok(removed_count)
+    Ok(cleaned)
 }
 
 /// Cleans each nested workflow whose file exists, by running it with `--clean=all`.
@@ -115,18 +144,16 @@ fn clean_nested(makeflow: &Makeflow, nesting: &Nesting) -> Result<(), CommandErr
     Ok(())
 }
 
-/// Removes the log, except for the entries of unfinished tasks, which a master may still hold.
+/// Removes the log, except for `lines` and the entries of unfinished tasks, which a master may still hold.
 ///
 /// The next run needs these entries to cancel the tasks, but it must not reuse the tasks. A run
 /// reuses a task if the entry's key equals the current hash of the task's command and inputs. Each
 /// key is therefore replaced by "cleaned", which matches no hash.
-fn remove_log(path: &Path) -> Result<(), FileError> {
-    let logged = log::read(&String::from_utf8_lossy(&fs::read(path).unwrap_or_default()));
+fn remove_log(path: &Path, logged: Logged, mut lines: String) -> Result<(), FileError> {
     let unfinished =
         logged.tasks.into_iter().filter(|(rule, _)| !logged.finished_tasks.contains(rule));
     let key = Some("cleaned".to_owned());
-    let lines: String =
-        unfinished.map(|(rule, task)| RuleTask { key: key.clone(), ..task }.line(rule)).collect();
+    lines.extend(unfinished.map(|(rule, task)| RuleTask { key: key.clone(), ..task }.line(rule)));
     if lines.is_empty() {
         return remove(path).map(drop);
     }

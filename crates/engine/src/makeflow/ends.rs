@@ -10,10 +10,13 @@
 //!   whole workflow to recreate missing files.
 
 use std::fs;
+use std::path::{Component, Path, PathBuf};
 
 use muster_frontend::FileError;
+use muster_frontend::places::RenameReason;
 use muster_history::paths::local_path;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::text::escape::escape_control;
 use muster_workflow::makeflow::directories::directories_above;
 use muster_workflow::makeflow::log::{RuleStamp, RuleState, fingerprint};
 use muster_workflow::makeflow::up_to_date::stamp_of_outputs;
@@ -52,6 +55,16 @@ impl Engine<'_> {
             return self.log_change(number, RuleState::Waiting);
         }
         self.reporter.clear_progress();
+        // Later rules read an output under its own name, so the user's version has to make way.
+        for result in &end.renamed {
+            if result.reason == RenameReason::Edited {
+                self.keep_edited(&result.requested_path)?;
+                move_path(&result.path, &result.requested_path)
+                    .map_err(|source| FileError::new(&result.path, source))?;
+            } else if !result.is_conflict() {
+                self.reporter.message(&result.to_string());
+            }
+        }
         // If the job failed because a site lost a file, hold the rule back until the next pass.
         if end.failure.is_some() && self.invalidate_lost_rules(number, &end)? {
             self.skip(number, Skipped::Dependency);
@@ -118,6 +131,31 @@ impl Engine<'_> {
             self.reporter.message(&format!("{rule} {cause}; {next_step}"));
         }
         self.log_change(number, state)
+    }
+
+    /// Moves an output that the user has edited to `makeflow.edited`, and says so.
+    pub fn keep_edited(&self, path: &Path) -> Result<(), FileError> {
+        let path = path.strip_prefix(std::env::current_dir().unwrap_or_default()).unwrap_or(path);
+        let names = path.components().filter(|part| matches!(part, Component::Normal(_)));
+        let name = PathBuf::from_iter(names);
+        let mut count = 1;
+        let mut kept = Path::new("makeflow.edited/1").join(&name);
+        while kept.symlink_metadata().is_ok()
+            || kept.ancestors().take(name.iter().count()).any(Path::is_file)
+        {
+            count += 1;
+            kept = Path::new("makeflow.edited").join(count.to_string()).join(&name);
+        }
+        let parent = kept.parent().map_or(Ok(()), fs::create_dir_all);
+        parent
+            .and_then(|()| move_path(path, &kept))
+            .map_err(|source| FileError::new(path, source))?;
+        self.reporter.message(&escape_control(&format!(
+            "{} was changed outside its rule, which makes it again; the changed file is kept as {}",
+            path.display(),
+            kept.display()
+        )));
+        Ok(())
     }
 
     /// Logs the files that a rule created. Then restores the existing files that were moved out of

@@ -13,6 +13,9 @@
 //! A directory that a rule created may since have gained unrelated files. These files are moved
 //! aside while the rule runs again, so that the rule's `mkdir` succeeds, and are restored
 //! afterwards.
+//!
+//! A file that has changed since its rule ended is *edited*. It is never deleted. Before the rule
+//! runs again, it is moved to `makeflow.edited`.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +27,7 @@ use std::time::UNIX_EPOCH;
 use muster_frontend::FileError;
 use muster_history::paths::local_path;
 use muster_workflow::makeflow::directories::{directories_above, plain_name};
-use muster_workflow::makeflow::log::{Owned, name_hash};
+use muster_workflow::makeflow::log::{Logged, Owned, name_hash};
 use muster_workflow::makeflow::up_to_date::SLACK_US;
 use muster_workflow::makeflow::{Graph, Makeflow, Schedule};
 
@@ -37,17 +40,21 @@ pub struct Outputs<'a> {
     graph: &'a Graph,
     /// The files that belong to each output, keyed by the hash of the output's name.
     pub owned: BTreeMap<u64, Owned>,
+    /// When the earlier runs ended, for the files whose states the log does not have.
+    logged_until_us: u64,
     /// The rule that produces each output. Built lazily, because only directories need it.
     producers: OnceCell<BTreeMap<&'a str, u32>>,
 }
 
 impl<'a> Outputs<'a> {
-    pub fn new(
-        makeflow: &'a Makeflow,
-        graph: &'a Graph,
-        owned: BTreeMap<u64, Owned>,
-    ) -> Outputs<'a> {
-        Outputs { makeflow, graph, owned, producers: OnceCell::new() }
+    pub fn new(makeflow: &'a Makeflow, graph: &'a Graph, logged: &mut Logged) -> Outputs<'a> {
+        Outputs {
+            makeflow,
+            graph,
+            owned: std::mem::take(&mut logged.owned),
+            logged_until_us: logged.last_change_us,
+            producers: OnceCell::new(),
+        }
     }
 
     /// Returns the names of a rule's outputs.
@@ -95,6 +102,84 @@ impl<'a> Outputs<'a> {
             lines += &self.record_ownership(name, owned);
         }
         lines
+    }
+
+    /// Returns the edited files at the paths of a rule's outputs. They include the outputs of an
+    /// earlier workflow version, which [`Outputs::remove`] would delete.
+    pub fn find_edited(&self, rule: u32) -> BTreeSet<String> {
+        let mut edited = BTreeSet::new();
+        for name in self.names(rule) {
+            let root =
+                self.owned.get(&name_hash(name)).map_or(name, |owned| owned_root(name, owned));
+            let blocking = directories_above(name).filter(|above| local_path(above).is_file());
+            let files = blocking.chain([root]).flat_map(|path| self.files_at(rule, path));
+            let files = files.filter(|(path, metadata)| {
+                let former = directories_above(path).chain([path.as_str()]);
+                let mut outputs =
+                    former.filter(|other| !self.producers().contains_key(other)).chain([name]);
+                !self.is_source(path)
+                    && outputs.any(|output| self.is_edited(output, path, metadata))
+            });
+            edited.extend(files.map(|(path, _)| path));
+        }
+        edited
+    }
+
+    /// Removes the unchanged files that `rule` has created at its output `name`. Returns whether
+    /// there were any, and the edited files.
+    pub fn clean(&self, rule: u32, name: &str) -> Result<(bool, Vec<String>), FileError> {
+        let mut has_removed = false;
+        let mut edited = Vec::new();
+        let mut files = self.files_at(rule, name);
+        files.retain(|(path, metadata)| {
+            self.is_created(name, path, metadata) && !self.is_source(path)
+        });
+        files.iter().for_each(|(path, _)| make_writable(&local_path(path)));
+        for (path, metadata) in files.into_iter().rev() {
+            let local = local_path(&path);
+            if self.is_edited(name, &path, &metadata) {
+                edited.push(path);
+            } else if metadata.is_dir() {
+                // Fails harmlessly if the directory contains other files.
+                has_removed |= fs::remove_dir(local).is_ok();
+            } else {
+                fs::remove_file(&local).map_err(|source| FileError::new(&local, source))?;
+                has_removed = true;
+            }
+        }
+        Ok((has_removed, edited))
+    }
+
+    /// Returns whether the rule of `output` has created the file or directory `path`.
+    fn is_created(&self, output: &str, path: &str, metadata: &Metadata) -> bool {
+        self.owned.get(&name_hash(output)).is_some_and(|owned| {
+            if path == output && is_owned_file(path, metadata, owned) {
+                return true;
+            }
+            owned.owns(path) && (path != output || metadata.is_dir())
+        })
+    }
+
+    /// Returns whether the rule of `output` has created `path`, and the file has changed since the
+    /// rule ended.
+    fn is_edited(&self, output: &str, path: &str, metadata: &Metadata) -> bool {
+        let has_changed = |owned: &Owned| match owned.names.contains(&Owned::HAS_STATES) {
+            true => !owned.names.contains(&state_of(metadata).hashes(path)[0]),
+            false => !state_of(metadata).is_older_than(self.logged_until_us),
+        };
+        let owned = self.owned.get(&name_hash(output)).filter(|owned| owned.owns_only_names);
+        metadata.is_file()
+            && self.is_created(output, path, metadata)
+            && owned.is_some_and(has_changed)
+    }
+
+    /// Lists `path` and everything below it, except the outputs of other rules.
+    fn files_at(&self, rule: u32, path: &str) -> Vec<(String, Metadata)> {
+        let Ok(metadata) = fs::symlink_metadata(local_path(path)) else {
+            return Vec::new();
+        };
+        let below = if metadata.is_file() { Vec::new() } else { self.entries(rule, path) };
+        [(path.to_owned(), metadata)].into_iter().chain(below).collect()
     }
 
     /// Removes the files that a rule created. If unrelated files remain in a directory that the
@@ -287,7 +372,7 @@ impl<'a> Outputs<'a> {
             };
             let root = owned_root(name, owned);
             let path = local_path(root);
-            let created = match fs::symlink_metadata(&path) {
+            let mut created = match fs::symlink_metadata(&path) {
                 Ok(metadata)
                     if owned.parent_dir_count == 0 && is_owned_file(root, &metadata, owned) =>
                 {
@@ -314,6 +399,12 @@ impl<'a> Outputs<'a> {
                     Owned::only(owned.parent_dir_count, BTreeSet::from_iter(names))
                 }
             };
+            let files = self.files_at(rule, root).into_iter().filter(|(path, metadata)| {
+                metadata.is_file() && (created.is_file || created.owns(path))
+            });
+            let states =
+                Vec::from_iter(files.flat_map(|(path, file)| state_of(&file).hashes(&path)));
+            created.names.extend(states.into_iter().chain([Owned::HAS_STATES]));
             lines += &self.record_ownership(name, created);
         }
         lines
@@ -354,17 +445,23 @@ impl<'a> Outputs<'a> {
                 .all(|(other, producer)| *producer == rule || !other[name.len()..].starts_with('/'))
     }
 
-    /// Returns whether `name` is, or contains, a file that no rule is known to own.
+    /// Returns whether `name` is, or contains, a file that is edited, or that no rule is known to own.
     pub fn has_unowned_files(&self, name: &str) -> bool {
         let name = plain_name(name);
         let mut outputs = directories_above(name).chain([name]).rev();
         let output = outputs.find(|path| self.producers().contains_key(path));
-        let Some(owned) = output.and_then(|output| self.owned.get(&name_hash(output))) else {
+        let Some((output, owned)) =
+            output.and_then(|path| Some((path, self.owned.get(&name_hash(path))?)))
+        else {
             return output != Some(name);
         };
         let entries = entries_below(name, |path| !self.producers().contains_key(path));
-        output != Some(name) && !owned.owns(name)
-            || entries.iter().any(|(path, _)| !owned.owns(path))
+        output != name && !owned.owns(name)
+            || fs::symlink_metadata(local_path(name))
+                .is_ok_and(|file| self.is_edited(output, name, &file))
+            || entries
+                .iter()
+                .any(|(path, file)| !owned.owns(path) || self.is_edited(output, path, file))
     }
 
     /// Returns the parent directory of the output `name` that the rule created when it last ran, if

@@ -26,17 +26,29 @@ pub fn open_log<'a>(
     nesting: &Nesting,
 ) -> Result<(FileLog, Outputs<'a>, Vec<RuleStatus>), CommandError> {
     let (mut log, mut logged) = FileLog::open(path, makeflow, nesting)?;
-    let mut files = HostFiles::new(makeflow, path);
-    let statuses = up_to_date(makeflow, graph, &logged, &mut files);
-    let mut outputs = Outputs::new(makeflow, graph, std::mem::take(&mut logged.owned));
-    let lines =
-        convert_legacy_entries(makeflow, graph, &logged, &statuses, &mut outputs, &mut files);
+    let (outputs, statuses, lines) = read_outputs(path, makeflow, graph, &mut logged);
     log.write(&format!(
         "{lines}{}# STARTED {}\n",
         log::run_start_line(decimals_of(path)),
         now_us()
     ))?;
     Ok((log, outputs, statuses))
+}
+
+/// Returns which files each rule created, each rule's status, and the lines that bring a log of
+/// another format up to date.
+pub fn read_outputs<'a>(
+    log: &Path,
+    makeflow: &'a Makeflow,
+    graph: &'a Graph,
+    logged: &mut Logged,
+) -> (Outputs<'a>, Vec<RuleStatus>, String) {
+    let mut files = HostFiles::new(makeflow, log);
+    let statuses = up_to_date(makeflow, graph, logged, &mut files);
+    let mut outputs = Outputs::new(makeflow, graph, logged);
+    let lines =
+        convert_legacy_entries(makeflow, graph, logged, &statuses, &mut outputs, &mut files);
+    (outputs, statuses, lines)
 }
 
 /// Converts log entries written by Makeflow or an earlier release to the current format. Returns

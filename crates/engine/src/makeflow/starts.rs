@@ -132,6 +132,9 @@ impl<'a> Engine<'a> {
         running: &mut RunningRule<'a>,
     ) -> Result<(), FileError> {
         let rule = &self.makeflow.rules[number as usize];
+        for edited in self.outputs.find_edited(number) {
+            self.keep_edited(&local_path(&edited))?;
+        }
         if let Some(unrelated) = self.outputs.remove(number, &self.schedule)? {
             self.reporter.message(&format!(
                 "warning: {} runs again; {} is not deleted first, because the rule did not create it",

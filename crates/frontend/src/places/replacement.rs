@@ -1,150 +1,139 @@
-//! Decides whether a downloaded result may overwrite an existing file. The user guide's page on
-//! files has the rules as a table.
+//! Decides whether a result may replace an existing file.
 //!
-//! For example, a rerun may overwrite `out.txt` from an earlier run, but not if the user has edited
-//! the file since submitting.
+//! 1. A file is replaced only if it is unchanged since the task was submitted, or is an earlier
+//!    task's unchanged result.
+//! 2. The file of an unsuccessful or an earlier task never replaces a successful or a later task's
+//!    result.
+//! 3. If tasks that were unfinished at the same time return different contents for one path, and
+//!    neither replaces or waits for the other, every version is kept and the command fails.
 //!
-//! A task is *recorded* if this computer has a record of the command that submitted it. In this
-//! module, `source` is the recorded task that wrote the existing file, and `incoming` is the
-//! recorded task whose result has just arrived.
+//! A task is unfinished until its result is delivered, because other tasks cannot see its files
+//! before then.
 
-use muster_history::file_time::FileTime;
-use muster_history::records::deliveries::ResultSource;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use muster_history::records::deliveries::{Delivery, ResultSource};
 use muster_proto::TaskId;
+use muster_proto::task_set::TaskRange;
 
 use super::RenameReason;
+use super::origin::TaskOrigin;
 
-/// What is known about the task that produced a result.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct TaskOrigin {
-    /// When the task was submitted.
-    pub submitted: Option<FileTime>,
-    /// The `muster run` or `muster submit` that created the task, if this computer has a record of
-    /// it.
-    pub recorded: Option<ResultSource>,
-    /// Whether the task was cancelled, so that its files may be incomplete.
-    pub is_interrupted: bool,
-    pub provenance: Provenance,
-    /// The number by which a library calls the task.
-    pub label: u64,
-}
-
-/// Where a task was submitted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Provenance {
-    /// Submitted by a command on this computer, for the directory that receives its results.
-    #[default]
-    Here,
-    /// Submitted on this computer, but from another directory.
-    OtherDirectory,
-    /// Submitted through a library in this directory, or from another computer.
-    Foreign { has_succeeded: bool },
-    /// A retry of a `Foreign` task. The age of its inputs is unknown.
-    ForeignRetry,
-}
-
-/// An existing file that has a result's name but different contents. `is_since_submit` is set if
-/// the file was written after the incoming result's task was submitted.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum ExistingFile {
-    /// The current command has just downloaded the file as a result. The fields describe the task
-    /// that wrote it.
-    JustPlaced(TaskId, Option<ResultSource>, Provenance),
-    /// The file was downloaded as a result of a recorded task, and has not changed since.
-    Delivered { source: ResultSource, is_since_submit: bool },
-    /// The file matches no recorded download.
-    Unknown { is_since_submit: bool },
-}
-
-impl ExistingFile {
-    /// Returns whether the file is a successful result of a later run than `result`.
-    pub fn is_later_than(self, result: TaskOrigin) -> bool {
-        let ExistingFile::Delivered { source, .. } = self else {
-            return false;
-        };
-        result.recorded.is_some_and(|incoming| is_later(source, incoming))
-    }
+/// A result whose path is taken by an existing file.
+pub(super) struct Collision<'a> {
+    /// The absolute path.
+    pub path: &'a Path,
+    pub origin: &'a TaskOrigin,
+    /// The truncated digest of the result.
+    pub digest: u64,
+    /// The truncated digest of the existing file, if it can be read.
+    pub contents: Option<u64>,
+    /// Whether the file was written after the result's task was submitted.
+    pub is_changed: bool,
+    /// The results that are known to have been returned for this path.
+    pub versions: &'a [&'a Delivery],
+    /// The direct predecessors of the tasks that this process has delivered.
+    pub predecessors: &'a BTreeMap<TaskId, Vec<TaskRange>>,
 }
 
 /// What happens to the existing file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Replace,
-    /// Replace the file, and name it in a message to the user.
-    ReplaceAndName,
     /// Keep the file, and save the result under another name.
     Keep(RenameReason),
-    /// Rename the file to make way for the new result. The ID is the task that wrote the file.
+    /// Rename the file, which this task has returned, to make way for the result.
     MoveAside(TaskId),
 }
 
-/// Decides what to do when a result of `task` has the same path as an existing file.
-pub(super) fn decide(task: TaskId, result: TaskOrigin, file: ExistingFile) -> Verdict {
-    // The rules compare two recorded tasks in two ways:
-    // - `may_be_overwritten_by`: the file is not worth keeping, for example because `source` failed
-    //   and `incoming` is its retry.
-    // - `is_outdated`: `source` succeeded, and `incoming` is newer. Even a failure then takes the
-    //   file's name, as it does if the older result was downloaded before `incoming` was submitted.
-    let incoming = result.recorded;
-    let is_outdated = |source: ResultSource, incoming: ResultSource| {
-        source.is_outdated_by(ResultSource { has_succeeded: !result.is_interrupted, ..incoming })
-    };
-    let (source, changed_since_submit) = match file {
-        ExistingFile::JustPlaced(other_task, source, provenance) => {
-            return match source.zip(incoming) {
-                Some((source, incoming)) if source.may_be_overwritten_by(incoming) => {
-                    Verdict::Replace
-                }
-                Some((source, incoming)) if is_outdated(source, incoming) => {
-                    Verdict::MoveAside(other_task)
-                }
-                // Both tasks succeeded, but records are missing, so the higher task id wins.
-                None if [provenance, result.provenance] == [FOREIGN_SUCCESS; 2]
-                    && other_task < task =>
-                {
-                    Verdict::MoveAside(other_task)
-                }
-                Some(_) | None => Verdict::Keep(RenameReason::SameName(other_task)),
+impl Collision<'_> {
+    pub fn decide(&self) -> Verdict {
+        let new = &*self.origin.source;
+        let holder = self.holder();
+        let directory = |source: &ResultSource| source.row.as_ref().map(|row| row.directory);
+        if self.contents == Some(self.digest) {
+            return Verdict::Replace;
+        }
+        if self.origin.is_from_elsewhere
+            && holder.is_none_or(|holder| directory(&holder.source) != directory(new))
+        {
+            return Verdict::Keep(RenameReason::OtherDirectory);
+        }
+        if let Some(rival) = self.find_rival() {
+            return Verdict::Keep(RenameReason::Conflict(rival));
+        }
+        let Some(holder) = holder else {
+            // A file without a record may be a good result, or the user's only copy.
+            return match (self.is_changed, new.has_succeeded) {
+                (true, _) => Verdict::Keep(RenameReason::Edited),
+                (false, false) => Verdict::Keep(RenameReason::Unsuccessful),
+                (false, true) => Verdict::Replace,
             };
+        };
+        let old = &*holder.source;
+        let overlaps = self.overlaps(holder);
+        if old.has_succeeded && !new.has_succeeded {
+            Verdict::Keep(RenameReason::Unsuccessful)
+        } else if new.is_earlier_than(old) && (old.has_succeeded || overlaps) {
+            Verdict::Keep(RenameReason::LaterTask)
+        } else if !overlaps
+            || new.task == old.task && new.is_same_row(old)
+            || self.waits_for(new, old)
+            || !old.has_succeeded && new.is_repeat_of(old, self.path)
+        {
+            Verdict::Replace
+        } else if new.has_succeeded {
+            Verdict::MoveAside(old.task)
+        } else {
+            Verdict::Keep(RenameReason::Unsuccessful)
         }
-        ExistingFile::Delivered { source, is_since_submit: changed_since_submit } => {
-            (Some(source), changed_since_submit)
+    }
+
+    /// Returns the result that the existing file is. Contents are compared, so that `chmod` or
+    /// `touch` does not make a file count as edited.
+    fn holder(&self) -> Option<&Delivery> {
+        let equal = self.versions.iter().filter(|version| Some(version.digest) == self.contents);
+        equal.copied().max_by_key(|version| (version.source.has_succeeded, version.at_ms))
+    }
+
+    /// Returns a successful task that the result conflicts with by rule 3.
+    fn find_rival(&self) -> Option<TaskId> {
+        let new = &*self.origin.source;
+        let is_rival = |version: &&&Delivery| {
+            let old = &*version.source;
+            // The rows of one run count as concurrent in every try, so a retry cannot hide a conflict.
+            let is_sibling = Some(version.digest) == self.contents && new.is_same_run(old);
+            old.has_succeeded
+                && version.digest != self.digest
+                && (is_sibling || self.overlaps(version))
+                && !new.is_repeat_of(old, self.path)
+                && !self.waits_for(new, old)
+                && !self.waits_for(old, new)
+        };
+        let rival = self.versions.iter().find(is_rival).filter(|_| new.has_succeeded)?;
+        Some(rival.source.task)
+    }
+
+    /// Returns whether `version` arrived while the result's task was unfinished.
+    fn overlaps(&self, version: &Delivery) -> bool {
+        self.is_changed && version.at_ms >= self.origin.source.submitted_ms
+    }
+
+    /// Returns whether `later` waits for `earlier`, directly or through other tasks.
+    fn waits_for(&self, later: &ResultSource, earlier: &ResultSource) -> bool {
+        let mut pending = later.predecessors.clone();
+        let mut visited = BTreeSet::new();
+        while let Some((first, last)) = pending.pop() {
+            if (first..=last).contains(&earlier.task) {
+                return true;
+            }
+            // A task's predecessors have lower ids than the task.
+            if earlier.task < first && first <= last && visited.insert((first, last)) {
+                pending
+                    .extend(self.predecessors.range(first..=last).flat_map(|(_, ranges)| ranges));
+            }
         }
-        ExistingFile::Unknown { is_since_submit: changed_since_submit } => {
-            (None, changed_since_submit)
-        }
-    };
-    let successful_source = source.filter(|source| source.has_succeeded);
-    let is_from_same_directory = source
-        .zip(incoming)
-        .is_some_and(|(source, incoming)| source.directory == incoming.directory);
-    // The first rule that applies decides.
-    match (result.provenance, source.zip(incoming)) {
-        (Provenance::ForeignRetry, _) => Verdict::Keep(RenameReason::UnknownOrigin),
-        _ if file.is_later_than(result) => Verdict::Keep(RenameReason::LaterRun),
-        (Provenance::OtherDirectory, _) if !is_from_same_directory => {
-            Verdict::Keep(RenameReason::OtherDirectory)
-        }
-        _ if result.is_interrupted && successful_source.is_some() => {
-            Verdict::Keep(RenameReason::Interrupted)
-        }
-        (_, Some((source, incoming))) if changed_since_submit && is_outdated(source, incoming) => {
-            Verdict::MoveAside(source.task)
-        }
-        (_, Some((source, incoming))) if source.may_be_overwritten_by(incoming) => Verdict::Replace,
-        _ if changed_since_submit => Verdict::Keep(RenameReason::ChangedMeanwhile),
-        (FOREIGN_SUCCESS, _) => successful_source
-            .map_or(Verdict::ReplaceAndName, |source| Verdict::MoveAside(source.task)),
-        (Provenance::Foreign { .. }, _) => successful_source
-            .map_or(Verdict::ReplaceAndName, |_| Verdict::Keep(RenameReason::UnknownOrigin)),
-        (Provenance::Here | Provenance::OtherDirectory, _) => Verdict::Replace,
+        later.is_later_step_of(earlier)
     }
 }
-
-/// Returns whether `source` succeeded and was submitted after `incoming`.
-pub(super) fn is_later(source: ResultSource, incoming: ResultSource) -> bool {
-    // Pretend that `incoming` succeeded, because `is_outdated_by` only orders successful tasks.
-    ResultSource { has_succeeded: true, ..incoming }.is_outdated_by(source)
-}
-
-const FOREIGN_SUCCESS: Provenance = Provenance::Foreign { has_succeeded: true };

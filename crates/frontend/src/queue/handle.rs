@@ -18,6 +18,7 @@ use muster_proto::task::{TaskBody, Template};
 use muster_proto::wire::OutputSource;
 use muster_store::glob::ExcludedPaths;
 
+use super::task_origin::StateAtSubmit;
 use super::{
     CallError, OutputReceiver, PendingTask, QueueConnection, QueueRequest, QueueState, ReplySender,
     WatchedOutput,
@@ -211,6 +212,8 @@ impl QueueHandle {
             // The task runs in the user's directory, so its outputs need no download.
             destinations.clear();
         }
+        // Look at the destinations before the inputs are read, because a file may be both.
+        let at_submit = StateAtSubmit::now(&destinations);
         let (body_with_inputs, local_inputs) = if task.inputs.is_empty() {
             (TaskBody::default(), Vec::new())
         } else {
@@ -237,6 +240,7 @@ impl QueueHandle {
             returns_unnamed_files: false,
             buffers,
             destinations,
+            at_submit,
             note: task.note,
             key: task.key,
         })

@@ -13,7 +13,6 @@ use muster_transfer::store_handle::blocking;
 use super::notes::print_message;
 use super::outcome::{DownloadedFiles, EndedTask, QueueTaskRecord, list_files};
 use super::{QueueState, TaskError};
-use crate::places::{Overwritten, PlacedFile};
 use crate::receive::download::TaskStreams;
 use crate::run::{DeliveredTask, KeptAt, RunEvent, RunObserver};
 use crate::{Client, StreamContents};
@@ -71,6 +70,16 @@ impl<'a> QueueObserver<'a> {
             OutcomeKind::Ran { ran, .. } => list_files(ran, &declared_outputs, streams),
             OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => DownloadedFiles::default(),
         };
+        files.renamed =
+            delivered.renamed.iter().filter(|result| result.task == id).cloned().collect();
+        let actual_paths: HashMap<_, _> =
+            files.renamed.iter().map(|result| (&result.requested_path, &result.path)).collect();
+        for path in files.outputs.iter_mut().filter_map(|output| output.path.as_mut()) {
+            if let Some(actual) = actual_paths.get(path) {
+                path.clone_from(actual);
+            }
+        }
+        files.error = delivered.conflict().map(ToString::to_string).or(files.error);
         if let Some((file, kept_at)) = &delivered.unplaced {
             let cause = format!("{}: {}", file.path.display(), file.error);
             files.error = Some(match kept_at {
@@ -92,8 +101,9 @@ impl<'a> QueueObserver<'a> {
                 "after a restore, the output of {producer} differs from the results that this script has received; submit the task again"
             )));
         }
-        let overwrite_warning = delivered.files.iter().find_map(warn_of_overwrite);
-        let warnings = [task.warning.take(), self.restore_warning.take(), overwrite_warning];
+        let renamed = delivered.renamed.iter().find(|result| !result.is_conflict());
+        let warnings =
+            [task.warning.take(), self.restore_warning.take(), renamed.map(ToString::to_string)];
         task.warning = warnings.into_iter().flatten().reduce(|all, next| all + "; " + &next);
         self.ended.push(task);
     }
@@ -115,19 +125,4 @@ impl RunObserver for QueueObserver<'_> {
         }
         Ok(())
     }
-}
-
-fn warn_of_overwrite(file: &PlacedFile) -> Option<String> {
-    let path = file.path.display();
-    Some(match file.overwritten? {
-        Overwritten::Edit => {
-            format!(
-                "its output {path} has overwritten a file that was changed after the task was submitted"
-            )
-        }
-        Overwritten::ResultOf(number) => format!(
-            "its output {path} has overwritten the output of task {number}; give each task its own \
-             output directory (output_dir), or only the last file of this name is kept"
-        ),
-    })
 }

@@ -12,7 +12,9 @@ use muster_proto::outcome::{DropReason, Failure, Outcome, OutcomeKind, ResourceU
 use muster_proto::{AttemptNo, RelPath, Span};
 
 use super::TaskError;
+use super::task_origin::StateAtSubmit;
 use crate::StreamContents;
+use crate::places::RenamedResult;
 use crate::receive::download::{TaskStreams, single_files};
 
 /// A task that has ended.
@@ -50,8 +52,7 @@ pub struct QueueTaskRecord {
     pub note: Option<String>,
     /// The tasks whose outputs this task received as inputs.
     pub producers: Vec<muster_proto::TaskId>,
-    /// Whether outputs were copied to their destinations while the task ran.
-    pub was_watched: bool,
+    pub(super) at_submit: StateAtSubmit,
 }
 
 /// The downloaded files of a task.
@@ -77,6 +78,8 @@ pub struct DownloadedFiles {
     /// Whether `[stdout, stderr]` are truncated, which can happen if they were restored from a run
     /// record.
     pub truncated_streams: [bool; 2],
+    /// The outputs that could not have their names. `outputs` has their actual paths.
+    pub renamed: Vec<RenamedResult>,
     /// The download error, if any.
     pub error: Option<String>,
 }

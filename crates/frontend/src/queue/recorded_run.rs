@@ -6,8 +6,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use muster_describe::ensemble::{Ensemble, EnsembleError, EnsembleSpec};
-use muster_describe::failed_outputs::warn_of_failed_outputs;
+use muster_describe::ensemble::{Ensemble, EnsembleSpec};
 use muster_history::dirs;
 use muster_history::records::run_record::RunStart;
 use muster_history::signer::Signer;
@@ -90,16 +89,11 @@ impl RunRequest {
                 drop(self.ensemble.find_site_inputs(finder));
             }
             let mut plan = self.into_plan(master)?;
-            let has_predecessors = plan.predecessor_runs.iter().any(|run| *run > 0);
-            let warning =
-                (!has_predecessors).then(|| warn_of_failed_outputs(&plan.start, &plan.ensemble));
-            let mut warnings = Vec::from_iter(warning.flatten());
             let resume = (resumed != Resumed::Nothing).then(|| Resume::read(&mut plan, resumed));
-            // Kept tasks overwrite nothing, so their delivery does not warn.
-            warnings.extend(resume.as_ref().and_then(|_| warn_of_shared_output(&plan)));
-            Ok::<_, CommandError>((resume.transpose()?, plan, warnings))
+            Ok::<_, CommandError>((resume.transpose()?, plan))
         };
-        let (resume, mut plan, mut warnings) = join_blocking(spawn_blocking(prepare)).await?;
+        let (resume, mut plan) = join_blocking(spawn_blocking(prepare)).await?;
+        let mut warnings = Vec::new();
         let mut resume_notes = ResumeNotes::default();
         if let Some(mut resume) = resume {
             if !plan.start.master.is_empty() {
@@ -138,17 +132,6 @@ impl RunRequest {
         let mut plan = RunPlan::of_ensemble(&self.spec, self.ensemble, start)?;
         plan.predecessor_runs = self.predecessor_runs;
         Ok(plan)
-    }
-}
-
-fn warn_of_shared_output(plan: &RunPlan) -> Option<String> {
-    let has_renamed = plan.ensemble.map_spec().is_some_and(|map| !map.renamed_outputs.is_empty());
-    match plan.ensemble.check_distinct_outputs(&plan.output_dir) {
-        Err(EnsembleError::SharedOutput { name, .. }) if !has_renamed => Some(format!(
-            "several tasks have the output {name}, which holds the result of only one of them; \
-             give each task its own output directory (output_dir)"
-        )),
-        Ok(()) | Err(_) => None,
     }
 }
 

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::ClientOptions;
@@ -16,14 +17,13 @@ use crate::connect::find_master::RECONNECT_TIMEOUT;
 use muster_describe::destinations::Destinations;
 use muster_describe::library::TaskInputs;
 use muster_history::dirs;
-use muster_history::file_time::end_of_ms;
 use muster_history::records::recorded_tasks::RecordedTasks;
 use muster_history::signer::Signer;
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::logs::task_record::TaskState;
-use muster_proto::outcome::{Failure, Outcome};
+use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::reason::{Explanation, Sentence};
 use muster_proto::task::Template;
 use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
@@ -44,7 +44,6 @@ use super::task_keys::{TaskKeys, in_keyed_submit, work_key};
 use super::unsent_tasks::{UnsentTasks, WhenFull};
 use super::{CallError, PendingTask, QueueFailed, QueueParts, QueueRequest, QueueState, TaskError};
 use crate::places::ResultPlaces;
-use crate::places::replacement::TaskOrigin;
 use crate::receive::obstacles::{watch_blocked, watch_problems};
 use crate::run::{Delivery, Route, RunPolicy};
 use crate::submit::input_groups::{GROUP_POLL_INTERVAL, GroupUpload, InputGroups};
@@ -661,20 +660,27 @@ impl QueueSession<'_> {
     async fn deliver(
         &self,
         delivery: &mut Delivery<'_>,
-        mut outcomes: Vec<Outcome>,
+        arrived: Vec<Outcome>,
     ) -> Result<bool, CommandError> {
         let mut observer = QueueObserver::new(&self.client, self.state);
         let mut routes = BTreeMap::new();
         let mut run_tasks = Vec::new();
-        outcomes.retain(|outcome| {
-            let Some((record, destinations)) = self.state.end_task(outcome.task) else {
-                return false;
+        let mut outcomes = Vec::with_capacity(arrived.len());
+        let accepts_exits = self.state.accepts_exit_statuses.load(Ordering::Relaxed);
+        for outcome in arrived {
+            let Some((mut record, destinations)) = self.state.end_task(outcome.task) else {
+                continue;
             };
-            // The queue itself changes a watched output while its task runs.
-            let is_known = !record.was_watched && record.submitted_ms > 0;
-            let submitted = is_known.then(|| end_of_ms(record.submitted_ms));
-            let origin = TaskOrigin { submitted, label: record.number, ..TaskOrigin::default() };
             let run_task = self.state.take_run_task(record.number);
+            let place =
+                run_task.as_ref().and_then(|task| task.run.submitter().place_of(outcome.task));
+            let has_exited = matches!(&outcome.kind, OutcomeKind::Ran { ran, .. } if matches!(ran.result, Err(Failure::Exit(_))));
+            let has_succeeded = outcome.is_done() || accepts_exits && has_exited;
+            let mut origin = delivery.origin_of(place, outcome.task, has_succeeded).await;
+            // An adopted task was submitted by an earlier process, at the time in its record.
+            if run_task.as_ref().is_none_or(|task| task.adopted_task().is_none()) {
+                std::mem::take(&mut record.at_submit).add_to(&mut origin, &destinations);
+            }
             let declared = Arc::from(destinations);
             let submitter = run_task.as_ref().map(|task| task.run.submitter());
             let destinations = Destinations::Declared(Arc::clone(&declared));
@@ -685,8 +691,8 @@ impl QueueSession<'_> {
             drop(submitter);
             observer.expected.insert(outcome.task, (record, declared));
             run_tasks.push(run_task);
-            true
-        });
+            outcomes.push(outcome);
+        }
         let delivered_count = delivery.deliver(&outcomes, &routes, &mut observer).await?;
         let ended = observer.finish().await;
         let mut has_run_ended = false;

@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write as _};
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{Sender, SyncSender};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
@@ -32,11 +33,13 @@ use muster_transport::clock::wall_ms;
 use tokio::sync::Notify;
 
 use super::awaited::TaskIdMap;
-use super::live_output::{LiveChunk, WatchedOutput, WatchedTask};
+use super::live_output::{LiveChunk, OutputReceiver, WatchedOutput, WatchedTask};
 use super::outcome::{EndedTask, QueueTaskRecord};
 use super::recorded_run::{BegunRun, QueueRun, RunRequest, RunTask};
 use super::submission_log::LoggedSubmission;
+use super::task_origin::{StateAtSubmit, predecessors_of};
 use super::{CallError, TaskError};
+use crate::places::origin::FileAtSubmit;
 use crate::{ClientError, to_ranges};
 
 /// The shared state of a queue.
@@ -53,6 +56,9 @@ pub struct QueueState {
     pub tasks_registered: Notify,
     /// Signals that live output was requested for a task.
     pub outputs_watched: Notify,
+    /// Whether a program that exits has succeeded whatever its exit status, as in Work Queue. Its
+    /// outputs then replace older files.
+    pub accepts_exit_statuses: AtomicBool,
     pub(super) notes: super::notes::QueueNotes,
 }
 
@@ -108,6 +114,7 @@ pub struct PendingTask {
     /// The digests of the files that came from in-memory buffers.
     pub buffers: Vec<Digest>,
     pub destinations: Vec<OutputDestination>,
+    pub at_submit: StateAtSubmit,
     /// Application data that is returned with the outcome, even to a restarted process.
     pub note: Option<String>,
     /// See [`NewTask::key`](muster_describe::library::NewTask::key).
@@ -126,6 +133,7 @@ impl PendingTask {
 #[derive(Clone, Debug, Default)]
 pub struct OpenQueueTask {
     pub destinations: Vec<OutputDestination>,
+    at_submit: StateAtSubmit,
     submitted_ms: u64,
     note: Option<String>,
     task: Option<TaskId>,
@@ -333,7 +341,8 @@ impl QueueState {
         if let QueueRequest::Submit(pending) = &request {
             let open_task = OpenQueueTask {
                 destinations: pending.destinations.clone(),
-                submitted_ms: wall_ms(),
+                at_submit: pending.at_submit.clone(),
+                submitted_ms: pending.at_submit.at_ms,
                 note: pending.note.clone(),
                 has_inputs: pending.uploads().next().is_some(),
                 ..OpenQueueTask::default()
@@ -357,8 +366,12 @@ impl QueueState {
     pub fn adopt(&self, adopted: Vec<(u64, TaskId, Vec<OutputDestination>)>) {
         for (number, task, destinations) in adopted {
             // The task now belongs to this process. A time of 0 would mark it as earlier.
-            let open_task =
-                OpenQueueTask { destinations, submitted_ms: wall_ms(), ..OpenQueueTask::default() };
+            let open_task = OpenQueueTask {
+                at_submit: StateAtSubmit::now(&destinations),
+                destinations,
+                submitted_ms: wall_ms(),
+                ..OpenQueueTask::default()
+            };
             self.lock().tasks.insert(number, open_task);
             self.register(&[number], &[(task, task)]);
         }
@@ -456,6 +469,7 @@ impl QueueState {
             let outputs =
                 body.dependencies.iter().filter(|dependency| dependency.output().is_some());
             open_task.producers = outputs.map(|dependency| dependency.last).collect();
+            open_task.at_submit.predecessors = predecessors_of(body);
         }
         Ok(())
     }
@@ -724,11 +738,17 @@ impl StateFields {
         number: u64,
         task: OpenQueueTask,
     ) -> (QueueTaskRecord, Vec<OutputDestination>) {
-        let OpenQueueTask { submitted_ms, note, producers, destinations, .. } = task;
+        let OpenQueueTask { submitted_ms, note, producers, destinations, mut at_submit, .. } = task;
+        for watched in self.watched_outputs.remove(&number).unwrap_or_default() {
+            if let OutputReceiver::File(path) = watched.receiver {
+                let files = destinations.iter().zip(&mut at_submit.files);
+                let files = files.filter(|(output, _)| output.path.as_ref() == Some(&path));
+                files.for_each(|(_, file)| *file = FileAtSubmit::Watched);
+            }
+        }
         let finished_ms = wall_ms();
-        let was_watched = self.watched_outputs.remove(&number).is_some();
         (
-            QueueTaskRecord { number, submitted_ms, finished_ms, note, producers, was_watched },
+            QueueTaskRecord { number, submitted_ms, finished_ms, note, producers, at_submit },
             destinations,
         )
     }
@@ -755,6 +775,7 @@ impl From<LoggedSubmission> for OpenQueueTask {
     fn from(entry: LoggedSubmission) -> OpenQueueTask {
         OpenQueueTask {
             destinations: entry.destinations,
+            at_submit: entry.at_submit,
             note: entry.note,
             ..OpenQueueTask::default()
         }

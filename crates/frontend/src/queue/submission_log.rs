@@ -13,14 +13,17 @@ use std::path::{Path, PathBuf};
 use muster_describe::destinations::OutputDestination;
 use muster_proto::TaskId;
 use muster_proto::task_set::TaskSet;
+use muster_transport::clock::wall_ms;
 use serde_json::{Value, json};
 
 use super::PendingTask;
+use super::task_origin::{StateAtSubmit, predecessors_of};
 
 /// The log entry of one task.
 #[derive(Clone, Debug, Default)]
 pub struct LoggedSubmission {
     pub destinations: Vec<OutputDestination>,
+    pub at_submit: StateAtSubmit,
     /// Application data that is returned with the task's outcome.
     pub note: Option<String>,
     /// Whether the task was submitted with an idempotency key.
@@ -105,6 +108,8 @@ fn to_line(id: TaskId, task: &PendingTask) -> Value {
     json!({
         "task": id,
         "outputs": Vec::from_iter(outputs),
+        "at_ms": task.at_submit.at_ms,
+        "after": predecessors_of(&task.body),
         "note": task.note,
         "has_key": task.key.is_some(),
     })
@@ -122,6 +127,12 @@ fn parse_line(line: &str) -> Option<(TaskId, LoggedSubmission)> {
     };
     let entry = LoggedSubmission {
         destinations: line["outputs"].as_array()?.iter().filter_map(destination).collect(),
+        at_submit: StateAtSubmit {
+            // Earlier releases did not log the time.
+            at_ms: line["at_ms"].as_u64().unwrap_or_else(wall_ms),
+            files: Vec::new(),
+            predecessors: serde_json::from_value(line["after"].clone()).unwrap_or_default(),
+        },
         note: line["note"].as_str().map(str::to_owned),
         has_key: line["has_key"] == true,
     };

@@ -11,24 +11,25 @@ use std::sync::Arc;
 
 use muster_describe::ensemble::EnsembleTask;
 use muster_history::file_time::end_of_ms;
+use muster_history::paths::text_of;
 use muster_history::records::recorded_tasks::RecordedTasks;
 use muster_history::records::run_record::KeptOutputs;
-use muster_history::records::submitted_tasks::SubmitDescription;
+use muster_history::records::submitted_tasks::RunPlace;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::outcome::Outcome;
 use muster_proto::task_set::TaskSet;
-use muster_transport::clock::wall_ms;
 use muster_transport::runtime::{join_blocking, spawn_blocking};
 use tokio::sync::Mutex;
 
 use super::end_recorder::EndRecorder;
 use super::origins::{Origins, Route};
 use super::submitter::Submitter;
-use super::unplaced::{UnplacedResults, fallback_dir};
+use super::unplaced::UnplacedResults;
 use super::{DeliveredTask, KeptAt, RunEvent, RunObserver, RunPolicy, RunReport};
-use crate::places::{PlacedFile, ResultPlaces, UnplacedCause, UnplacedResult};
+use crate::places::origin::TaskOrigin;
+use crate::places::{ResultPlaces, UnplacedCause, UnplacedResult};
 use crate::receive::download::{TaskStreams, download};
 use crate::studies::await_records;
 use crate::{Client, MasterUse};
@@ -40,7 +41,6 @@ pub(crate) struct Delivery<'a> {
     client: &'a Client,
     places: Arc<ResultPlaces>,
     streams_dir: PathBuf,
-    started_ms: u64,
     /// Finds out from where each task was submitted, and so where its outputs go.
     pub(super) origins: Origins,
     /// Shared with the blocking thread that fingerprints files and writes the records.
@@ -59,13 +59,11 @@ impl<'a> Delivery<'a> {
         records: RecordedTasks,
         streams_dir: PathBuf,
     ) -> Delivery<'a> {
-        places.protects_files = !policy.overwrites_files;
         places.stops_at_errors = policy.stops_at_errors;
         Delivery {
             origins: Origins::new(policy.output_dir.clone()),
             recorder: Arc::new(Mutex::new(EndRecorder::new(records))),
             places: Arc::new(places),
-            started_ms: wall_ms(),
             received: TaskSet::default(),
             unplaced: UnplacedResults::default(),
             policy,
@@ -97,7 +95,8 @@ impl<'a> Delivery<'a> {
         for note in self.origins.notes.drain(..) {
             observer.observe(RunEvent::Note(note))?;
         }
-        self.places.set_origins(routes.iter().map(|(task, route)| (*task, route.origin)).collect());
+        let origins = routes.iter().map(|(task, route)| (*task, Arc::clone(&route.origin)));
+        self.places.set_origins(origins.collect());
         let (streams, failures) = self.download(outcomes, routes).await?;
         let (outcomes, failures) = self.fail_lost(outcomes, failures);
         let outcomes = &outcomes[..];
@@ -110,20 +109,21 @@ impl<'a> Delivery<'a> {
         // `unwritten` has the tasks with unplaced or unstored outputs.
         let mut acknowledged = Vec::new();
         let mut unwritten = Vec::new();
+        let mut conflicts = Vec::new();
+        let mut first_conflict = None;
         let numbering = client.known_numbering();
         for (outcome, streams) in outcomes.iter().zip(streams) {
             let id = outcome.task;
             let route = &routes[&outcome.task];
-            let submit =
-                recorder.records.description(&numbering, id).filter(|_| route.row.is_none());
-            let files = self.take_files(id, route, submit.map(|(_, submit)| submit))?;
+            let files = self.places.take_files(id);
             let kept_at = self.unplaced.place_of(id, self.policy.master_use);
             let task = DeliveredTask {
                 outcome,
                 output_dir: &route.dir,
                 is_placed: !first_failures.contains_key(&id),
                 unplaced: first_failures.get(&id).map(|file| (*file, kept_at.clone())),
-                files: &files,
+                files: &files.placed,
+                renamed: &files.renamed,
                 was_printed: route.was_printed,
                 row: route
                     .row
@@ -132,6 +132,10 @@ impl<'a> Delivery<'a> {
                 master_record: route.master_record.as_ref(),
                 submit: None,
             };
+            if let Some(result) = task.conflict() {
+                conflicts.extend(client.identify(id));
+                first_conflict.get_or_insert_with(|| text_of(&result.path));
+            }
             if kept_at == KeptAt::Master {
                 unwritten.extend(client.identify(id));
             } else {
@@ -148,7 +152,11 @@ impl<'a> Delivery<'a> {
         }
         observer.observe(RunEvent::Flush)?;
         if !unwritten.is_empty() {
-            recorder.records.submitted.note_unplaced(unwritten);
+            recorder.records.submitted.note_unplaced(unwritten, String::new());
+        }
+        // The master knows these tasks as successful, so a later wait needs this entry to fail too.
+        if let Some(path) = first_conflict.filter(|_| self.policy.master_use == MasterUse::Shared) {
+            recorder.records.submitted.note_unplaced(conflicts, path);
         }
         if recorder.has_pending() {
             for warning in join_blocking(spawn_blocking(move || recorder.write())).await {
@@ -242,22 +250,17 @@ impl<'a> Delivery<'a> {
         }
     }
 
-    /// Returns the files that were written for a task.
-    fn take_files(
+    /// Returns the origin of a queue's task. `place` is set if the task has a record.
+    pub async fn origin_of(
         &self,
+        place: Option<RunPlace>,
         task: TaskId,
-        route: &Route,
-        submit: Option<&SubmitDescription>,
-    ) -> Result<Vec<PlacedFile>, CommandError> {
-        let returns_whole_directory = match &route.row {
-            Some((ensemble, _)) => ensemble.returns_whole_directory(),
-            None => submit.is_some_and(|submit| submit.returns_whole_directory),
-        };
-        // With `--output .`, move away the files that collided with another task's files.
-        if returns_whole_directory && !self.policy.overwrites_files {
-            self.places.set_aside(task, &fallback_dir(self.started_ms)?);
-        }
-        Ok(self.places.take_files(task))
+        has_succeeded: bool,
+    ) -> TaskOrigin {
+        let records = &mut self.recorder.lock().await.records;
+        // Ignore an unreadable record, which is reported when the outcome is added to it.
+        let recorded = place.and_then(|place| records.find_at(place, task).ok()?);
+        TaskOrigin::new(task, has_succeeded, recorded)
     }
 
     /// Determines where a command's tasks put their outputs, and fetches the master's records of
@@ -288,8 +291,11 @@ impl<'a> Delivery<'a> {
         }
         let add = |record: TaskRecord| {
             if let Some(route) = routes.get_mut(&record.task) {
-                let submitted = &mut route.origin.submitted;
-                *submitted = submitted.or(record.submitted_ms.map(end_of_ms));
+                if let (None, Some(submitted_ms)) = (route.origin.submitted, record.submitted_ms) {
+                    let origin = Arc::make_mut(&mut route.origin);
+                    origin.submitted = Some(end_of_ms(submitted_ms));
+                    Arc::make_mut(&mut origin.source).submitted_ms = submitted_ms;
+                }
                 route.master_record = Some(record);
             }
         };

@@ -78,6 +78,7 @@ impl EndRecorder {
         };
         let files = task.files.to_vec();
         let write_failure = (!task.is_placed).then(|| "an output could not be saved".to_owned());
+        let conflict = task.conflict().map(ToString::to_string);
         let mut entry = TaskEntry {
             number,
             read_at: run.read_at,
@@ -85,7 +86,11 @@ impl EndRecorder {
                 .master_record
                 .map(|record| quote_line(&record.command))
                 .unwrap_or_default(),
-            failure: (!outcome.is_done()).then(|| describe_outcome(outcome)).or(write_failure),
+            failure: (!outcome.is_done())
+                .then(|| describe_outcome(outcome))
+                .or(write_failure)
+                .or(conflict),
+            has_conflict: task.is_placed && task.conflict().is_some(),
             is_cancelled: outcome.is_cancelled(),
             is_in_bash: outcome.is_in_bash(false),
             task: outcome.task,

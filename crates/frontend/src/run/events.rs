@@ -10,7 +10,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::outcome::Outcome;
 
-use crate::places::{PlacedFile, UnplacedResult};
+use crate::places::{PlacedFile, RenamedResult, UnplacedResult};
 use crate::receive::download::TaskStreams;
 use crate::receive::notes::TaskFacts;
 
@@ -55,6 +55,8 @@ pub struct DeliveredTask<'a> {
     pub unplaced: Option<(&'a UnplacedResult, KeptAt)>,
     /// The files that were written.
     pub files: &'a [PlacedFile],
+    /// The results that have got another name: the task's own, and those that have made way for it.
+    pub renamed: &'a [RenamedResult],
     /// Whether an earlier command already printed the task's stdout and stderr, which are then
     /// empty.
     pub was_printed: bool,
@@ -77,6 +79,11 @@ pub enum KeptAt {
 }
 
 impl DeliveredTask<'_> {
+    /// Returns the first output for which a concurrent task has returned different contents.
+    pub fn conflict(&self) -> Option<&RenamedResult> {
+        self.renamed.iter().find(|result| result.is_conflict())
+    }
+
     /// Returns the task's command line, including its shell. The result is empty if the command is
     /// unknown.
     pub fn command(&self) -> Vec<String> {

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use muster_describe::destinations::{Destinations, OutputDestination};
 use muster_describe::ensemble::Ensemble;
+use muster_history::file_time::to_ms;
 use muster_history::paths::{local_path, text_of};
-use muster_history::records::deliveries::ResultSource;
 use muster_history::records::recorded_tasks::{RecordedTasks, TaskInRun};
 use muster_history::records::submitted_tasks::RunPart;
 use muster_history::signer::{Signer, locate};
@@ -22,7 +22,7 @@ use muster_proto::text::escape::escape_control;
 use muster_proto::{TaskId, os_text};
 
 use super::submitter::Submitter;
-use crate::places::replacement::{Provenance, TaskOrigin};
+use crate::places::origin::TaskOrigin;
 use crate::{Client, FileError};
 
 /// Chooses the output directories for the tasks that one command receives.
@@ -45,7 +45,7 @@ pub(super) struct Origins {
 pub(crate) struct Route {
     pub dir: PathBuf,
     pub destinations: Destinations,
-    pub origin: TaskOrigin,
+    pub origin: Arc<TaskOrigin>,
     /// The task's recorded run, and its number in that run.
     pub place: Option<(RunPart, u64)>,
     /// The ensemble and the task's position in it, if this process submitted or adopted the task.
@@ -69,7 +69,7 @@ impl Route {
         Route {
             dir: ".".into(),
             destinations,
-            origin,
+            origin: Arc::new(origin),
             place: submitter.and_then(|submitter| submitter.place_of(task)),
             row: submitter.and_then(|submitter| {
                 Some((Arc::clone(&submitter.ensemble), submitter.rows.row(task)?))
@@ -136,26 +136,12 @@ impl Origins {
         records: &mut RecordedTasks,
     ) -> Result<Route, FileError> {
         let task = outcome.task;
-        let has_succeeded = outcome.is_done();
         let place = submitter.map_or_else(
             || records.submitted.place_in_run(&client.known_numbering(), task),
             |submitter| submitter.place_of(task),
         );
         let recorded_task = place.map(|place| records.find_at(place, task)).transpose()?.flatten();
-        let mut origin = TaskOrigin {
-            submitted: recorded_task.map(|recorded_task| {
-                recorded_task.read_at.unwrap_or(recorded_task.run.start.file_time)
-            }),
-            recorded: recorded_task.map(|recorded_task| ResultSource {
-                run: recorded_task.run.number,
-                number: recorded_task.number,
-                task,
-                has_succeeded,
-                directory: recorded_task.run.start.directory_digest(),
-            }),
-            is_interrupted: outcome.is_cancelled(),
-            ..TaskOrigin::default()
-        };
+        let mut origin = TaskOrigin::new(task, outcome.is_done(), recorded_task);
         let renamed = recorded_task
             .filter(|_| self.output_dir_override.is_none())
             .map(renamed_outputs)
@@ -172,25 +158,22 @@ impl Origins {
         let submit_dir = recorded_task
             .map(|recorded_task| recorded_task.run.start.directory.clone())
             .or_else(|| self.signed_directory(outcome));
-        origin.submitted =
-            records.submitted.submit_time(&client.known_numbering(), task).or(origin.submitted);
+        // A retry may have been submitted long after its run.
+        if let Some(submitted) = records.submitted.submit_time(&client.known_numbering(), task) {
+            let start = place.map(|(part, _)| records.start_of(part.run)).transpose()?.flatten();
+            origin.submitted = Some(submitted);
+            Arc::make_mut(&mut origin.source).submitted_ms =
+                start.map_or(to_ms(submitted) as u64, |start| start.to_wall_clock(submitted));
+        }
         let dir = self
             .output_dir_override
             .clone()
             .or_else(|| self.submitted_output_dir(outcome))
             .or_else(|| records.submitted.output_dir(&client.known_numbering(), task));
         let dir = dir.or_else(|| self.submit_dir_as_destination(outcome, submit_dir.as_deref()?));
-        origin.provenance = match records.submitted.description(&client.known_numbering(), task) {
-            _ if dir.is_none()
-                && submit_dir.is_some_and(|directory| directory != self.current_dir) =>
-            {
-                Provenance::OtherDirectory
-            }
-            _ if origin.recorded.is_some() => Provenance::Here,
-            Some((_, submit)) if submit.is_foreign_retry => Provenance::ForeignRetry,
-            Some(_) => Provenance::Here,
-            None => Provenance::Foreign { has_succeeded },
-        };
+        let submit = records.submitted.description(&client.known_numbering(), task);
+        origin.is_from_elsewhere = submit.is_some_and(|(_, submit)| submit.is_foreign_retry)
+            || dir.is_none() && submit_dir.is_some_and(|directory| directory != self.current_dir);
         Ok(route_to(dir.unwrap_or_else(|| ".".into()), origin))
     }
 

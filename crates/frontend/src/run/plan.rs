@@ -89,7 +89,6 @@ impl RunPlan {
             prefers_bash: ensemble.prefers_bash(),
             sees_directory: ensemble.seen_files().is_some(),
             is_foreign_retry: false,
-            returns_whole_directory: ensemble.returns_whole_directory(),
         });
         Ok(RunPlan {
             identities: TaskIdentities::new(spec, &ensemble),

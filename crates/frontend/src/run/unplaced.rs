@@ -89,7 +89,7 @@ impl UnplacedResults {
         client: &Client,
         result: &UnplacedResult,
     ) -> Result<PathBuf, CommandError> {
-        let dir = self.dir.clone().map_or_else(|| fallback_dir(wall_ms()), Ok)?;
+        let dir = self.dir.clone().map_or_else(fallback_dir, Ok)?;
         self.dir = Some(dir.clone());
         let task_dir = dir.join(result.task.to_string());
         let places = Arc::new(ResultPlaces::default());
@@ -113,6 +113,6 @@ impl UnplacedResults {
 }
 
 /// Returns a directory for results that cannot be saved at their destinations.
-pub(super) fn fallback_dir(time_ms: u64) -> Result<PathBuf, CommandError> {
-    Ok(dirs::data()?.join("results").join(time_ms.to_string()))
+fn fallback_dir() -> Result<PathBuf, CommandError> {
+    Ok(dirs::data()?.join("results").join(wall_ms().to_string()))
 }

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::dependency::TaskDependency;
 use crate::digest::truncate_digest;
-use crate::file_time::{FileTime, file_system_time};
+use crate::file_time::{FileTime, file_system_time, to_ms};
 use crate::fingerprint::{FileSet, Listing, TouchedFile};
 use crate::paths::{local_path, normalize, text_of};
 use crate::records::remembered_submits::SubmitContext;
@@ -150,10 +150,14 @@ impl RunStart {
     /// Converts a time in milliseconds since 1970 from this host's clock to the file system's,
     /// which may be a file server's.
     pub fn to_file_clock(&self, ms: u64) -> u64 {
-        let (seconds, nanoseconds) = self.file_time;
-        let skew_ms = seconds * 1_000 + nanoseconds / 1_000_000 - self.started_ms as i64;
+        let skew_ms = to_ms(self.file_time) - self.started_ms as i64;
         // Ignore a lag of up to a second, which comes from coarse file timestamps or a busy host.
         ms.saturating_add_signed(if (-1_000..0).contains(&skew_ms) { 0 } else { skew_ms })
+    }
+
+    /// Converts a time by the file system's clock to milliseconds since 1970 by this host's.
+    pub fn to_wall_clock(&self, time: FileTime) -> u64 {
+        self.started_ms.saturating_add_signed(to_ms(time) - to_ms(self.file_time))
     }
 
     /// Returns whether local directories must be scanned after the run, because tasks with these
@@ -356,6 +360,10 @@ pub struct TaskEntry {
     /// A cancelled task is treated as unfinished.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_cancelled: bool,
+    /// Whether the task has succeeded, and fails only because another task has returned different
+    /// contents for one of its outputs.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_conflict: bool,
     /// The task's id at the master.
     pub task: TaskId,
     pub worker: String,

@@ -55,7 +55,7 @@ pub(super) enum IndexEntry {
     /// The user has been told the outcomes of these tasks, or that they are lost.
     Reported(Incarnation, Vec<TaskRange>),
     /// Outputs of these tasks could not be written locally. The string is empty if the master still
-    /// has the outputs. Otherwise it is the directory to which an earlier release moved them.
+    /// has the outputs. Otherwise it is the path where the first output was kept instead.
     Unplaced(Vec<TaskIdentity>, String),
     /// Maps tasks to their rows in a recorded run.
     InRun(Incarnation, RunPart, Vec<RowRange>),
@@ -107,9 +107,6 @@ pub struct SubmitDescription {
     /// Whether the submit retries tasks that this computer did not submit.
     #[serde(default)]
     pub is_foreign_retry: bool,
-    /// Whether the submit has `--output .`.
-    #[serde(default)]
-    pub returns_whole_directory: bool,
 }
 
 /// A task's run, and its number in that run.
@@ -275,14 +272,13 @@ impl SubmittedTasks {
     }
 
     /// Records that outputs of these tasks could not be written.
-    pub fn note_unplaced(&self, tasks: Vec<TaskIdentity>) {
-        // Ignore errors. Only `muster retry` needs the entry; `wait` and a resume write the outputs
-        // without it.
-        append_to_index(self.master, &[IndexEntry::Unplaced(tasks, String::new())]).ok();
+    pub fn note_unplaced(&self, tasks: Vec<TaskIdentity>, kept_at: String) {
+        // Ignore errors, because the command that has received the tasks reports them itself.
+        append_to_index(self.master, &[IndexEntry::Unplaced(tasks, kept_at)]).ok();
     }
 
     /// Returns the `tasks` whose outputs could not be written at some point. The string is the
-    /// directory to which an earlier release moved the outputs, and is otherwise empty.
+    /// path where the first output was kept instead, or empty if the master has kept it.
     pub fn unplaced(&self, numbering: &Numbering, tasks: &TaskSet) -> Vec<(TaskSet, &str)> {
         let groups = self.unplaced.iter().map(|(unplaced, dir)| {
             let selected =

@@ -433,7 +433,7 @@ fn hash(path: &Path) -> u64 {
 }
 
 /// Returns the destinations of the outputs that a task declares by name.
-fn declared_files(planned: &PlannedTask) -> impl Iterator<Item = String> {
+pub(crate) fn declared_files(planned: &PlannedTask) -> impl Iterator<Item = String> {
     let is_name = |name: &&String| !is_pattern(name) && *name != WHOLE_DIRECTORY;
     planned.outputs.iter().filter(is_name).map(|name| {
         match planned.renamed_outputs.iter().find(|(renamed, _)| renamed == name) {
@@ -441,6 +441,14 @@ fn declared_files(planned: &PlannedTask) -> impl Iterator<Item = String> {
             None => fingerprint::join(&planned.place, name),
         }
     })
+}
+
+/// Returns the destinations of the files to which a task's shell command appends.
+pub(crate) fn appended_files(planned: &PlannedTask) -> impl Iterator<Item = String> {
+    let words = planned.command.contains(">>").then(|| nested_words(&planned.command));
+    let targets =
+        words.into_iter().flatten().filter(|word| word.redirection == Some(Redirection::Append));
+    targets.filter_map(|word| Some(fingerprint::join(&planned.place, &word.literal()?)))
 }
 
 /// Returns the targets of a command's redirections, and whether each is a log. A log is appended

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::env;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use muster_frontend::queue::{CallError, QueueRequest, catalog_addresses};
 use muster_proto::limits::{HOST_BYTES_MAX, NAME_BYTES_MAX};
@@ -52,7 +53,7 @@ impl QueueListener {
         if let Some(name) = &name {
             settings.register_as(project_name(name), catalog_addresses(None))?;
         }
-        let queue = Arc::new(OwningQueue::open(&settings, "work_queue")?);
+        let queue = open_queue(&settings)?;
         // Keep the chosen port across restarts.
         settings.ports = (queue.address().port(), queue.address().port());
         Ok(QueueListener {
@@ -80,7 +81,7 @@ impl QueueListener {
                 .register_as(project_name(name), catalog_addresses(self.catalog.clone()))?;
         }
         self.queue.close(StopMode::Kill);
-        self.queue = Arc::new(OwningQueue::open(&self.settings, "work_queue")?);
+        self.queue = open_queue(&self.settings)?;
         self.change_drains(DrainChange::Add, self.blocked.values().cloned().collect())
     }
 
@@ -132,6 +133,12 @@ pub fn project_name(name: &str) -> String {
         "" => "queue".to_owned(),
         name => name.to_owned(),
     }
+}
+
+fn open_queue(settings: &MasterSettings) -> Result<Arc<OwningQueue>, CallError> {
+    let queue = OwningQueue::open(settings, "work_queue")?;
+    queue.state().accepts_exit_statuses.store(true, Ordering::Relaxed);
+    Ok(Arc::new(queue))
 }
 
 fn ports_from_env() -> Result<(u16, u16), CallError> {

@@ -323,6 +323,10 @@ impl Manager {
             let Some(id) = self.ids_by_number.remove(&ended.record.number) else {
                 continue;
             };
+            // A Work Queue program has no other way to learn that an output has got another name.
+            for result in &ended.downloaded.renamed {
+                writeln!(io::stderr(), "muster: warning: {result}").ok();
+            }
             let end_ms = self.tasks.entries().get(&id).and_then(|entry| entry.end_ms);
             if ended.failure() == Some(&Failure::TimeLimit)
                 && end_ms.is_some_and(|end_ms| end_ms <= ended.record.finished_ms)

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use clap::Args;
 use muster_describe::ensemble::{EnsembleSpec, InputFiles};
-use muster_describe::failed_outputs::warn_of_failed_outputs;
 use muster_frontend::Client;
 use muster_frontend::run::{LoggedEnds, Resume, ResumeNotes, RunPlan, UnfinishedRun};
 use muster_history::dependency::TaskDependency;
@@ -130,7 +129,6 @@ impl PlanningArgs {
             replay.run.apply_to(plan)?;
             plan.ensemble_mut().skip_predecessors(replay.satisfied_predecessors.clone());
         }
-        print_warnings(warn_of_failed_outputs(&plan.start, &plan.ensemble));
         let kept_tasks = match self.tasks_to_skip() {
             Resumed::Nothing => ResumeNotes::default(),
             Resumed::Ended | Resumed::Succeeded | Resumed::Unchanged => {

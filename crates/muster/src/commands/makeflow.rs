@@ -26,7 +26,17 @@ pub fn makeflow(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
     let Some(clean_scope) = args.clean else {
         return run(&options, &TerminalReporter::default());
     };
-    let count = clean(&options, clean_scope.into())?;
-    eprintln!("muster: removed {files}", files = counted(count, "file"));
+    let cleaned = clean(&options, clean_scope.into())?;
+    eprintln!("muster: removed {files}", files = counted(cleaned.removed_count, "file"));
+    let kept = [
+        (cleaned.edited, "changed since the workflow wrote them"),
+        (cleaned.foreign, "not written by the workflow, or not entirely"),
+    ];
+    for (names, reason) in kept.iter().filter(|(names, _)| !names.is_empty()) {
+        eprintln!(
+            "muster: kept, because {reason}: {}",
+            muster_describe::syntax::format_list(names)
+        );
+    }
     Ok(ExitCode::Success)
 }

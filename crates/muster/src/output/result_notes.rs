@@ -1,13 +1,12 @@
-//! Formats the notes in a run's summary. They cover outputs that were renamed, overwritten, skipped
-//! or not saved, and workers with low resource limits.
+//! Formats the notes in a run's summary. They cover outputs that were renamed, skipped or
+//! not saved, and workers with low resource limits.
 
 use std::fmt::Write as _;
 use std::mem::discriminant;
 use std::path::Path;
 
-use muster_frontend::places::{RenameReason, RenamedResult, ResultNotes, WorkerUlimit};
+use muster_frontend::places::{RenamedResult, ResultNotes, WorkerUlimit};
 use muster_frontend::run::UnplacedResults;
-use muster_proto::TaskId;
 use muster_proto::task_set::format_ranges;
 use muster_proto::text::quantity::counted;
 use muster_report::escape::escape_control;
@@ -38,24 +37,11 @@ pub fn describe_unsaved(unsaved: &UnplacedResults, can_resume: bool) -> String {
     text
 }
 
-/// Describes `--output .` files that were saved elsewhere because several tasks wrote the same
-/// name.
-pub fn describe_name_clashes(notes: &ResultNotes) -> Option<String> {
-    let (count, first) = notes.set_aside.as_ref()?;
-    Some(format!(
-        "several tasks wrote {}, and this directory has only the first task's file. Kept elsewhere: \
-         {}, such as {}. If these are results, add --output-dir 'run{{#}}'",
-        display_path(&first.requested_path),
-        counted(count, "file"),
-        display_path(&first.path)
-    ))
-}
-
 /// Describes results that were saved under another name. This is printed even with `--quiet`.
-pub fn describe_renamed_results(notes: &ResultNotes) -> String {
+pub fn describe_renamed_results(renamed: &[RenamedResult]) -> String {
     let mut text = String::new();
     let mut by_reason: Vec<Vec<&RenamedResult>> = Vec::new();
-    for result in &notes.renamed {
+    for result in renamed {
         let kind = discriminant(&result.reason);
         match by_reason.iter_mut().find(|group| discriminant(&group[0].reason) == kind) {
             Some(group) => group.push(result),
@@ -63,29 +49,25 @@ pub fn describe_renamed_results(notes: &ResultNotes) -> String {
         }
     }
     for group in by_reason {
-        text += &describe_renamed(group[0]);
+        let _ =
+            write!(text, " {}{}", if group[0].is_conflict() { "error: " } else { "" }, group[0]);
         if let others @ [_, ..] = &group[1..] {
             let count = counted(others.len(), "more result");
-            let names =
-                join_names(others.iter().map(|result| display_path(&result.path)), others.len());
+            let names = join_names(others.iter().map(|result| result.shown_path()), others.len());
             let _ = write!(text, " ({count} renamed for the same reason: {names})");
         }
         text.push('\n');
+        if group[0].is_conflict() {
+            text +=
+                " give each task its own file names or directory, as with --output-dir 'run{#}'\n";
+        }
     }
     text
 }
 
-/// Describes overwritten files, workers with lower resource limits, and skipped outputs.
+/// Describes workers with lower resource limits, and skipped outputs.
 pub fn describe_notes(notes: &ResultNotes) -> String {
     let mut text = String::new();
-    if let (count @ 1.., paths) = &notes.replaced {
-        let names = join_names(paths.iter().map(|path| display_path(path)), *count);
-        let _ = writeln!(
-            text,
-            " results of tasks submitted through a library or from another computer have replaced {}: {names}",
-            counted(count, "file")
-        );
-    }
     for WorkerUlimit { worker, limit, value } in notes.lower_limits.iter().take(NAMES_SHOWN_MAX) {
         let worker = escape_control(worker);
         let limit = escape_control(limit);
@@ -101,33 +83,6 @@ pub fn describe_notes(notes: &ResultNotes) -> String {
         );
     }
     text
-}
-
-fn describe_renamed(result: &RenamedResult) -> String {
-    let task = result.task.0;
-    let intended_path = display_path(&result.requested_path);
-    let path = display_path(&result.path);
-    let reason = match result.reason {
-        RenameReason::SameName(TaskId(other)) => {
-            format!("tasks {other} and {task} both returned {intended_path}")
-        }
-        RenameReason::LaterRun => format!("{intended_path} is the result of a later run"),
-        RenameReason::OtherDirectory => {
-            format!(
-                "{intended_path} exists here, and task {task} was submitted in another directory"
-            )
-        }
-        RenameReason::UnknownOrigin => format!(
-            "{intended_path} may be the better result, because task {task} was submitted through a library or from another computer"
-        ),
-        RenameReason::Interrupted => {
-            format!("{intended_path} is a complete result, and task {task} was interrupted")
-        }
-        RenameReason::ChangedMeanwhile => {
-            format!("{intended_path} was changed here after task {task} was submitted")
-        }
-    };
-    format!(" {reason}; the file of task {task} is saved as {path}")
 }
 
 /// Joins the first `NAMES_SHOWN_MAX` of `count` names, adding an ellipsis if there are more.
@@ -149,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn renamed_and_skipped_files_are_reported() {
+    fn skipped_files_and_lower_limits_are_reported() {
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let notes = ResultNotes {
             left_out: names(&["s.sock"]),
@@ -159,18 +114,9 @@ mod tests {
                 value: 256,
             }]
             .into(),
-            renamed: vec![RenamedResult {
-                task: TaskId(2),
-                requested_path: "./run.log".into(),
-                path: "./run.log.t2".into(),
-                reason: RenameReason::SameName(TaskId(1)),
-            }],
             ..ResultNotes::default()
         };
         let text = describe_notes(&notes);
-        let renamed =
-            " tasks 1 and 2 both returned run.log; the file of task 2 is saved as run.log.t2\n";
-        assert_eq!(describe_renamed_results(&notes), renamed);
         assert!(text.contains("s.sock"), "{text}");
         assert!(text.contains("worker w1 the limit of open files is 256,"), "{text}");
     }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Write as _};
 
 use muster_describe::ensemble::{Ensemble, EnsembleTask};
+use muster_frontend::places::RenamedResult;
 use muster_frontend::receive::download::TaskStreams;
 use muster_frontend::receive::notes::{RunNotes, UnmatchedPatterns};
 use muster_frontend::run::{DeliveredTask, RunEvent, RunObserver, RunPlan, RunReport};
@@ -24,9 +25,7 @@ use serde_json::json;
 
 use super::outcome_json::outcome_json;
 use super::print::sync_redirected_output;
-use super::result_notes::{
-    describe_name_clashes, describe_notes, describe_renamed_results, describe_unsaved,
-};
+use super::result_notes::{describe_notes, describe_renamed_results, describe_unsaved};
 use super::streams::TaggedStreams;
 use super::{ProgressPrinter, Streams, Tally, print_warnings, shell_quote, stdout_error};
 
@@ -69,6 +68,7 @@ pub struct RunPrinter {
     pub unsuccessful: BTreeMap<KnownState, TaskSet>,
     /// Whether an error other than a task failure has occurred.
     pub has_error: bool,
+    renamed: Vec<RenamedResult>,
     style: PrintStyle,
     format: StreamFormat,
     durability: Durability,
@@ -99,6 +99,7 @@ impl RunPrinter {
             unsuccessful: BTreeMap::new(),
             uncounted: TaskSet::default(),
             has_error: false,
+            renamed: Vec::new(),
             last_byte: None,
             tally,
             style,
@@ -147,8 +148,7 @@ impl RunPrinter {
         }
         print_warnings(self.unmatched_patterns.values().flat_map(UnmatchedPatterns::warnings));
         print_warnings(self.notes.warnings());
-        print_warnings(describe_name_clashes(&report.notes));
-        eprint!("{}", describe_renamed_results(&report.notes));
+        eprint!("{}", describe_renamed_results(&self.renamed));
         if !is_quiet {
             self.notes
                 .summary()
@@ -188,7 +188,8 @@ impl RunPrinter {
     fn add_ended(&mut self, task: &DeliveredTask<'_>, mut output: TaskStreams) -> io::Result<()> {
         let outcome = task.outcome;
         // It is an error if the task's output files could not be saved.
-        self.has_error |= !task.is_placed;
+        self.has_error |= !task.is_placed || task.conflict().is_some();
+        self.renamed.extend_from_slice(task.renamed);
         if self.style == PrintStyle::Wait && !outcome.is_done() {
             let state =
                 if outcome.is_cancelled() { KnownState::Cancelled } else { KnownState::Failed };

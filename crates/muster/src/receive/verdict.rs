@@ -211,8 +211,8 @@ pub async fn find_superseded(
     Ok(superseded)
 }
 
-/// Reports outputs that an earlier Muster release kept in a fallback directory because their
-/// destination could not be written. Returns a failure code if there are any.
+/// Reports outputs that an earlier command could not save under their names, for example because
+/// of a conflict. Returns a failure code if there are any.
 fn report_unsaved_outputs(client: &Client, tasks: &TaskSet) -> Result<ExitCode, CommandError> {
     let index = SubmittedTasks::read(client.master_id())?;
     let mut exit = ExitCode::Success;
@@ -221,7 +221,7 @@ fn report_unsaved_outputs(client: &Client, tasks: &TaskSet) -> Result<ExitCode, 
     {
         let tasks = tasks.describe();
         let dir = escape_control(dir);
-        eprintln!(" {tasks}: outputs could not be saved, and were kept in {dir}");
+        eprintln!(" {tasks}: outputs could not be saved under their names; see {dir}");
         exit = ExitCode::Failed;
     }
     Ok(exit)

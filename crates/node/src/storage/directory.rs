@@ -100,7 +100,7 @@ impl Backend for Directory {
             }
             let name = entry.file_name().as_encoded_bytes();
             // Skip the temporary files of outputs that are still being written.
-            let is_draft = name.starts_with(b".muster-") && name.ends_with(b".part");
+            let is_draft = publish::is_temporary_name(name);
             if entry.file_type().is_file() && !is_draft {
                 let path = entry.path().strip_prefix(&base_dir).map_err(io::Error::other)?;
                 let metadata = entry.metadata()?;
@@ -120,7 +120,7 @@ impl Backend for Directory {
         let (directory, name) = self.open_parent(path, new.directory_mode)?;
         // The temporary name is deterministic, so a retry removes the leftover of a killed foreman.
         let hash = blake3::hash(&[self.writer.as_bytes(), name.as_encoded_bytes()].concat());
-        let temporary = format!(".muster-{}.part", &hash.to_hex()[..16]);
+        let temporary = publish::temporary_name(&hash.to_hex()[..16]);
         rustix::fs::unlinkat(&directory, &temporary, AtFlags::empty()).ok();
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let file =

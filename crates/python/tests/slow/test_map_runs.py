@@ -153,8 +153,15 @@ def test_an_output_in_a_generated_directory_is_passed_under_its_name(federation,
     assert [result.stdout for result in second.check()] == ["1\nmine\n", "2\nmine\n"]
 
 
-def test_a_resume_warns_if_kept_tasks_share_an_output(federation):
-    for _ in range(2):
-        with pytest.warns(UserWarning) as warned:
-            federation.map("echo {n} > {name}", n=[1, 2], name="same", output="{name}", resume=True).check()
-        assert any("several tasks have the output same" in str(warning.message) for warning in warned)
+def test_tasks_that_return_different_contents_for_one_path_conflict(federation):
+    results = federation.map("echo {n} > {name}", n=[1, 2], name="same", output="{name}").results()
+    assert sorted(result.ok for result in results) == [False, True]
+    assert [result.outputs["same"].read_text() for result in results] == ["1\n", "2\n"]
+
+
+def test_each_round_of_a_map_replaces_the_file_that_the_script_has_changed(federation):
+    Path("state").write_text("")
+    for _ in range(3):
+        results = federation.map("echo {n} >> state", n=[1], input="state", output="state").check()
+        Path("state").write_text(results[0].outputs["state"].read_text() + "script\n")
+    assert Path("state").read_text() == "1\nscript\n" * 3

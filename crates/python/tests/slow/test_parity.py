@@ -23,8 +23,6 @@ from conftest import until
 
 #: The released differences, each with the front ends that have it.
 DIFFERENCES = {
-    # reference/results.md, "Overwrite rules": a command keeps both files, and renames the new result.
-    "overwrites in a conflict": {"map", "queue"},
     # errors/MU0507.md: a command is refused if two of its tasks declare the same output file.
     "accepts equal output files": {"map", "queue"},
     # reference/results.md, "Maps in Python": there is no run to list, resume or retry, so the script selects the tasks itself.
@@ -66,10 +64,8 @@ RESOURCES = {
 WARNINGS = {
     "failed": r"ended with exit code 3|\d+ tasks? failed|^also t\d+: ",
     "refused": r"\[MU0507\]",
-    "edited, both kept": r"was changed here after task \d+ was submitted",
-    "edited, overwritten": r"^Python warning: .*was changed after the task was submitted",
-    "clash, both kept": r"tasks \d+ and \d+ both returned",
-    "clash, overwritten": r"^Python warning: .*has overwritten the output of task \d+",
+    "edited": r"was changed here after task \d+ was submitted",
+    "clash": r"tasks \d+ and \d+ both returned|give each task its own",
 }
 #: Progress and summaries, which are not compared.
 NOTICES = [
@@ -121,16 +117,14 @@ def expected_outcome(job, step, shell, front_end):
         return Outcome(status=2, started=[], files=inputs, warnings={"refused"})
     files = shell.files()
     warnings = {"failed"} if step.failing else set()
-    if step.conflict and not job.is_in_place:
-        if front_end.has("overwrites in a conflict"):
-            warnings.add(f"{step.conflict}, overwritten")
-        else:
-            warnings.add(f"{step.conflict}, both kept")
-            for name, text in shell.overwritten.items():
-                files[f"{name}.tN"] = files[name]
-                files[name] = text
+    is_kept_apart = step.conflict and not job.is_in_place
+    if is_kept_apart:
+        warnings.add(step.conflict)
+        for name, text in shell.overwritten.items():
+            files[f"{name}.tN"] = files[name]
+            files[name] = text
     started = sorted(job.ledger_entry(sample) for sample in step.starting)
-    return Outcome(status=1 if step.failing else 0, started=started, files=files, warnings=warnings)
+    return Outcome(status=1 if step.failing or is_kept_apart and step.conflict == "clash" else 0, started=started, files=files, warnings=warnings)
 
 
 def check_records(job, step, front_ends):

@@ -3,9 +3,12 @@
 use std::collections::HashSet;
 
 use super::PathPattern;
+use crate::publish::is_temporary_name;
 
 /// Exclusion patterns as in `.gitignore`. A pattern such as `a/b`, with a slash before its end, is
 /// anchored at the current directory. A pattern such as `*.tmp` or `venv/` matches at any depth.
+///
+/// The temporary files of downloads are always excluded.
 #[derive(Clone, Debug, Default)]
 pub struct ExcludedPaths {
     patterns: Vec<Exclusion>,
@@ -47,7 +50,8 @@ impl ExcludedPaths {
 
     /// Returns whether `path` or one of its ancestors is excluded.
     pub fn covers(&self, path: &str) -> bool {
-        self.paths.contains(path.trim_start_matches("./"))
+        is_temporary(path)
+            || self.paths.contains(path.trim_start_matches("./"))
             || self.patterns.iter().any(|exclusion| exclusion.covers(path))
     }
 
@@ -56,7 +60,8 @@ impl ExcludedPaths {
     pub fn excludes_entry(&self, directory: &str, name: &str) -> bool {
         let is_listed =
             || self.paths.contains(format!("{directory}/{name}").trim_start_matches("./"));
-        !self.paths.is_empty() && is_listed()
+        is_temporary(name)
+            || !self.paths.is_empty() && is_listed()
             || self.patterns.iter().any(|exclusion| {
                 if exclusion.is_anchored {
                     !exclusion.covers(directory) && exclusion.covers(&format!("{directory}/{name}"))
@@ -65,6 +70,10 @@ impl ExcludedPaths {
                 }
             })
     }
+}
+
+fn is_temporary(path: &str) -> bool {
+    path.rsplit('/').next().is_some_and(|name| is_temporary_name(name.as_bytes()))
 }
 
 /// Returns whether `name` is an internal directory of git or Python, which holds no results.

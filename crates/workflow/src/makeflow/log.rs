@@ -65,6 +65,8 @@ pub struct Logged {
     pub site_tasks: BTreeMap<u64, RuleAtSite>,
     /// The fingerprints of rules that have succeeded after their last `# TASK` line.
     pub finished_tasks: BTreeSet<u64>,
+    /// The time of the last rule state change, in microseconds since 1970.
+    pub last_change_us: u64,
     /// Files that were removed because no rule needed them any more.
     pub removed: BTreeSet<u64>,
 }
@@ -131,6 +133,9 @@ pub struct Owned {
     /// not owned, by a hash of its size and time. While the file is unchanged, the hash
     /// matches and the file is not the rule's. Once the rule overwrites the file, the hash no
     /// longer matches, so the file counts as created by the rule.
+    ///
+    /// Once the rule has ended, the set also has [`Owned::HAS_STATES`], and the hashes of the sizes
+    /// and times of the rule's files. A file with another hash has been edited.
     pub names: BTreeSet<u64>,
 }
 
@@ -154,6 +159,9 @@ impl RuleStamp {
 }
 
 impl Owned {
+    /// Marks `names` that include the states of the files. Earlier releases did not log them.
+    pub const HAS_STATES: u64 = 0;
+
     /// Returns the entry for a rule that created only these paths.
     pub fn only(levels: usize, names: BTreeSet<u64>) -> Owned {
         Owned { parent_dir_count: levels, owns_only_names: true, is_file: false, names }
@@ -315,8 +323,6 @@ pub fn read(text: &str) -> Logged {
 struct Reader {
     logged: Logged,
     line: u64,
-    /// The time of the last rule state change.
-    at_us: u64,
     /// Fingerprints of the rules with a `# SITE` line since the last completed run.
     unchecked: Vec<u64>,
 }
@@ -367,7 +373,7 @@ impl Reader {
                     task: task.parse().ok()?,
                     incarnation: incarnation.to_owned(),
                     key: key.first().map(ToString::to_string),
-                    at_us: self.at_us,
+                    at_us: logged.last_change_us,
                 };
                 self.read_task(fields[1], parse_hex(&[rule])?[0], task);
             }
@@ -407,7 +413,8 @@ impl Reader {
 
     fn read_rule_state(&mut self, at_us: u64, rule: u32, state: &str, job: &str) -> Option<()> {
         let logged = &mut self.logged;
-        (self.at_us, logged.inherited.until_us) = (at_us, at_us);
+        logged.last_change_us = at_us;
+        logged.inherited.until_us = at_us;
         logged.running.remove(&rule);
         logged.inherited.complete.remove(&rule);
         // The codes are those of `RuleState`: 1 is running, and 2 is complete.

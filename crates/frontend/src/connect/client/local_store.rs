@@ -218,7 +218,7 @@ mod tests {
             writer.write_all(&contents(task)).unwrap();
             let (digest, bytes) = writer.finish(None).unwrap();
             let target = DownloadTarget {
-                name: RelPath::new("out").unwrap(),
+                name: RelPath::new(&format!("out{task}")).unwrap(),
                 file: FileRef { digest, bytes },
                 executable: false,
             };
@@ -234,8 +234,7 @@ mod tests {
         let copied_count = LocalStore::new(store).get(&root, &results).await;
 
         assert_eq!((copied_count, fs::read_dir(&out).unwrap().count()), (2, 2));
-        // All results are named `out`, so the second gets its task number as a suffix.
-        assert!(fs::read(out.join("out")).unwrap() == contents(1));
-        assert!(fs::read(out.join("out.t2")).unwrap() == contents(2));
+        assert!(fs::read(out.join("out1")).unwrap() == contents(1));
+        assert!(fs::read(out.join("out2")).unwrap() == contents(2));
     }
 }

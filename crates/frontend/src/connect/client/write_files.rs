@@ -10,12 +10,10 @@ mod resumable;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
-use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Seek, SeekFrom, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
-use std::process;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 
@@ -30,7 +28,7 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-use crate::places::{DownloadTarget, ResultFile, ResultPlaces};
+use crate::places::{DownloadTarget, ResultFile, ResultPlaces, temporary_files};
 
 /// A directory for downloaded files. Symbolic links in its path and inside it are followed, because
 /// the user controls them.
@@ -150,7 +148,7 @@ impl DownloadDir {
     pub(crate) fn create_file(&self, file: &ResultFile) -> io::Result<TempFile> {
         let name = &file.target.name;
         let (dir, file_name) = self.locate(name)?;
-        let (temp, temp_name) = create_temp_file(&dir, file.creation_mode())?;
+        let (temp, temp_name) = create_temp_file(&dir, file.task, file.creation_mode())?;
         Ok(TempFile {
             dir: dir.into(),
             durability: self.durability,
@@ -225,7 +223,7 @@ impl DownloadDir {
         target: &[u8],
         task: TaskId,
     ) -> io::Result<()> {
-        let (parent, file_name) = name.as_str().rsplit_once('/').unwrap_or(("", name.as_str()));
+        let (parent, file_name) = split_name(name)?;
         let dir = self.open_or_create_dir(parent)?;
         if !link_target::stays_inside(&self.path, &path_of(name), target) {
             return Err(io::Error::other("it leads out of the directory"));
@@ -239,7 +237,7 @@ impl DownloadDir {
         let path = self.path.join(path_of(name));
         let digest = Digest(*blake3::hash(target).as_bytes());
         let chosen_name = self.places.choose(dir.as_fd(), &file_name, &path, task, digest)?;
-        let temp_name = random_name();
+        let temp_name = temporary_files::new_name(task);
         rustix::fs::symlinkat(target, &dir, &temp_name)?;
         let renamed = renameat(&dir, &temp_name, &dir, &*chosen_name);
         if renamed.is_err() {
@@ -261,7 +259,7 @@ impl DownloadDir {
     /// Returns the directory and name under which a file is written, following the user's symbolic
     /// links.
     fn locate(&self, name: &RelPath) -> io::Result<(OwnedFd, OsString)> {
-        let (parent, file_name) = name.as_str().rsplit_once('/').unwrap_or(("", name.as_str()));
+        let (parent, file_name) = split_name(name)?;
         let mut dir = self.open_or_create_dir(parent)?;
         let mut file_name = OsString::from_vec(os_text::decode(file_name).into_owned());
         for _ in 0..LINKS_MAX {
@@ -448,6 +446,16 @@ impl Drop for TempFile {
     }
 }
 
+/// Splits a result's name into its directory and its last part. Refuses the names of temporary
+/// files, because a later delivery would remove the result.
+fn split_name(name: &RelPath) -> io::Result<(&str, &str)> {
+    let (parent, file_name) = name.as_str().rsplit_once('/').unwrap_or(("", name.as_str()));
+    if publish::is_temporary_name(file_name.as_bytes()) {
+        return Err(io::Error::other("Muster uses this name for its temporary files"));
+    }
+    Ok((parent, file_name))
+}
+
 /// Decodes a `RelPath` into a file system path.
 pub(crate) fn path_of(name: &RelPath) -> PathBuf {
     OsString::from_vec(name.as_bytes().into_owned()).into()
@@ -458,10 +466,10 @@ fn open_directory(base: impl AsFd, path: &OsStr) -> io::Result<OwnedFd> {
     Ok(openat(base, path, flags, Mode::empty())?)
 }
 
-fn create_temp_file(dir: &OwnedFd, permissions: u32) -> io::Result<(File, String)> {
+fn create_temp_file(dir: &OwnedFd, task: TaskId, permissions: u32) -> io::Result<(File, String)> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     loop {
-        let name = random_name();
+        let name = temporary_files::new_name(task);
         match openat(dir, &name, flags, Mode::from_raw_mode(permissions)) {
             Ok(file) => return Ok((file.into(), name)),
             // Retry with another name.
@@ -469,13 +477,6 @@ fn create_temp_file(dir: &OwnedFd, permissions: u32) -> io::Result<(File, String
             Err(error) => return Err(error.into()),
         }
     }
-}
-
-/// Returns a random temporary name, so that a task cannot name its output to overwrite a temporary
-/// file.
-fn random_name() -> String {
-    let random = RandomState::new().hash_one(process::id());
-    format!(".muster-{random:016x}.part")
 }
 
 static UMASK: LazyLock<u16> = LazyLock::new(muster_describe::in_place::umask);
@@ -643,42 +644,6 @@ mod tests {
         }
         link("out/x", b"../in/x").expect("a link between the user's directories");
         assert!(link("out/up", b"..").is_err());
-    }
-
-    #[test]
-    fn results_do_not_overwrite_other_results_or_user_edits() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let read = |name: &str| fs::read_to_string(dir.path().join(name)).expect(name);
-        fs::write(dir.path().join("old"), "old").expect("a file");
-        let places = Arc::new(ResultPlaces::begin(dir.path()));
-        let root = DownloadDir::open(dir.path(), &places, muster_store::Durability::Synced)
-            .expect("a root");
-        let place = |task, name: &str, text: &str| {
-            let file = ResultFile { task: TaskId(task), ..result(name, false) };
-            let mut file = root.create_file(&file).expect("a temporary file");
-            file.write(text.as_bytes()).expect("written");
-            file.finish(digest(text.as_bytes())).expect("the file is written");
-        };
-        // Three tasks return `log`. Task 2's contents differ, so its file gets the suffix `.t2`.
-        place(1, "log", "one");
-        place(2, "log", "two");
-        place(3, "log", "one");
-        assert_eq!((read("log"), read("log.t2")), ("one".into(), "two".into()));
-        assert!(!dir.path().join("log.t3").exists(), "an identical result gets no separate file");
-        // The user edits `mine` during the run. Repeat the edit until its timestamp advances,
-        // because the file system's clock only ticks every few milliseconds.
-        let edit = || {
-            fs::write(dir.path().join("mine"), "edited").expect("a file");
-            let metadata = fs::metadata(dir.path().join("mine")).expect("a file");
-            (metadata.ctime(), metadata.ctime_nsec())
-        };
-        let before = edit();
-        while edit() == before {}
-        place(1, "mine", "result");
-        assert_eq!((read("mine"), read("mine.t1")), ("edited".into(), "result".into()));
-        // `old` has not changed since the run began, so it may be overwritten.
-        place(1, "old", "new");
-        assert_eq!(read("old"), "new");
     }
 
     #[test]

@@ -15,8 +15,8 @@ use muster_store::content::BUFFER_BYTES;
 use rustix::fs::{CWD, Mode, renameat};
 use rustix::io::Errno;
 
-use super::{DownloadDir, TempFile, UMASK, WrittenContents, path_of, random_name};
-use crate::places::ResultFile;
+use super::{DownloadDir, TempFile, UMASK, WrittenContents, path_of};
+use crate::places::{ResultFile, temporary_files};
 
 impl DownloadDir {
     /// Moves or copies `origin` to a temporary name in the destination directory of `file`. Returns
@@ -35,7 +35,7 @@ impl DownloadDir {
             return Ok(None);
         }
         let (dir, name) = self.locate(&file.target.name)?;
-        let temp_name = random_name();
+        let temp_name = temporary_files::new_name(file.task);
         if !has_new_file_attributes(&origin_file, metadata.gid(), &dir)?
             || renameat(CWD, origin, &dir, &temp_name).is_err()
         {

@@ -237,15 +237,14 @@ fn check_temp_files() {
     assert_eq!(fs::read(results.join("e/out")).expect("a file"), RESULT_CONTENTS);
     protected.assert_untouched(TEMP_FILE_CASES[1]);
 
-    // 3. Temporary names are unpredictable: they all differ, and do not contain the process id.
+    // 3. Temporary names all differ, and a task cannot give such a name to an output.
     let files = [false; 8]
         .map(|is_executable| root.create_file(&result("out", is_executable)).expect("a file"));
     let mut names: Vec<&str> = files.iter().map(|file| file.temp_name.as_str()).collect();
     names.sort_unstable();
     names.dedup();
     assert_eq!(names.len(), 8);
-    let pid = process::id().to_string();
-    assert!(names.iter().all(|name| !name.contains(&format!("-{pid}-"))), "{names:?}");
+    assert!(root.create_file(&result(names[0], false)).is_err(), "{names:?}");
     protected.assert_untouched(TEMP_FILE_CASES[2]);
 }
 

@@ -19,9 +19,8 @@ impl DownloadDir {
     /// resumed.
     pub(crate) fn resume_file(&self, file: &ResultFile) -> io::Result<TempFile> {
         let mut temp = self.create_file(file)?;
-        let partial_name = format!(
-            ".muster-{}.part",
-            &blake3::keyed_hash(&file.digest().0, temp.name.as_encoded_bytes()).to_hex()[..16]
+        let partial_name = muster_store::publish::temporary_name(
+            &blake3::keyed_hash(&file.digest().0, temp.name.as_encoded_bytes()).to_hex()[..16],
         );
         // Locking the new, empty file shows whether this file system supports locks.
         if try_lock(&temp.file)
