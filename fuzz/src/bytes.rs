@@ -5,29 +5,24 @@ use std::fs;
 use std::path::Path;
 
 use muster_proto::machine::Record;
-use muster_proto::wire::{Frame, Header, VERSIONS};
+use muster_proto::wire::{Frame, Header};
 use muster_store::journal::{Journal, Limits};
 
-/// Checks that a frame of any supported wire version is either rejected or round-trips through
-/// the current encoding.
+/// Checks that a frame is either rejected or round-trips.
 pub fn frames(input: &[u8]) {
-    let (oldest, current) = VERSIONS;
-    for version in oldest..=current {
-        let Some(frame) = decode_frame(version, input) else {
-            continue;
-        };
+    if let Some(frame) = decode_frame(input) {
         let mut bytes = Vec::new();
         frame.encode(&mut bytes);
-        assert_eq!(decode_frame(current, &bytes), Some(frame));
+        assert_eq!(decode_frame(&bytes), Some(frame));
     }
 }
 
 /// Decodes everything after the header as the payload, so that mutated inputs need no valid length
 /// field.
-fn decode_frame(version: u16, input: &[u8]) -> Option<Frame> {
+fn decode_frame(input: &[u8]) -> Option<Frame> {
     let (header, payload) = input.split_first_chunk()?;
     let header = Header { bytes: payload.len().try_into().ok()?, ..Header::read(*header).ok()? };
-    Frame::decode_from(version, header, payload).ok()
+    Frame::decode(header, payload).ok()
 }
 
 /// Checks that a journal record is either rejected or round-trips, as it must when a journal is

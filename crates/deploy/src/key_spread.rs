@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_frontend::connect::find_master::{self, CONNECT_TIMEOUT, MasterLocation};
+use muster_frontend::connect::find_master::{self, MasterLocation};
 use muster_frontend::user_credentials;
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Pattern, Value};
 use muster_proto::diagnostic::CommandError;
@@ -65,9 +65,9 @@ impl KeyDistribution {
             ));
         }
         let mut distribution = KeyDistribution::default();
-        distribution.send_to_all(targets, &credentials, location).await;
+        distribution.send_to_all(targets, &credentials).await;
         if replicas.is_none() {
-            replicas = distribution.find_catalog(authority, &credentials, location).await;
+            replicas = distribution.find_catalog(authority, &credentials).await;
         }
         let mut has_catalog_list = false;
         if let Some(replicas) = replicas {
@@ -76,7 +76,7 @@ impl KeyDistribution {
             targets.retain(|(name, _)| {
                 !distribution.reached.keys().any(|peer| peer.to_string() == *name)
             });
-            distribution.send_to_all(targets, &credentials, location).await;
+            distribution.send_to_all(targets, &credentials).await;
         }
         // Wait for the hosts that were not reached to confirm by polling.
         let mut hosts = authority.members()?;
@@ -120,26 +120,20 @@ impl KeyDistribution {
         &mut self,
         authority: &Authority,
         credentials: &Arc<Credentials>,
-        location: &MasterLocation,
     ) -> Option<Vec<String>> {
         let unconfirmed = self.unconfirmed.clone();
         let targets = authority
             .invited_addresses()
             .into_iter()
             .map(|address| (address.clone(), vec![address]));
-        self.send_to_all(targets.collect(), credentials, location).await;
+        self.send_to_all(targets.collect(), credentials).await;
         self.unconfirmed = unconfirmed;
         let replicas = self.reached.iter().filter(|(peer, _)| peer.role == Role::Catalog);
         let replicas: Vec<String> = replicas.map(|(_, address)| address.to_string()).collect();
         (!replicas.is_empty()).then_some(replicas)
     }
 
-    async fn send_to_all(
-        &mut self,
-        targets: Vec<Target>,
-        credentials: &Arc<Credentials>,
-        location: &MasterLocation,
-    ) {
+    async fn send_to_all(&mut self, targets: Vec<Target>, credentials: &Arc<Credentials>) {
         let (sender, mut answers) = mpsc::channel(1);
         let mut tasks = Tasks::new();
         for (name, address_strings) in targets {
@@ -155,7 +149,7 @@ impl KeyDistribution {
                         return;
                     }
                 }
-                sender.send(Err((name, addresses.first().copied()))).await.ok();
+                sender.send(Err(name)).await.ok();
             });
         }
         drop(sender);
@@ -165,10 +159,7 @@ impl KeyDistribution {
                     self.reached.insert(peer, address);
                     self.reached_host_keys.extend(host_key);
                 }
-                Err((name, address)) => {
-                    if let Some(address) = address {
-                        send_to_legacy_master(address, location).await;
-                    }
+                Err(name) => {
                     self.unconfirmed.insert(name);
                 }
             }
@@ -238,17 +229,6 @@ async fn list_registered_daemons(
     targets
 }
 
-/// Connects to a master and disconnects again. This delivers the list to a master with wire version
-/// 8, which receives it during the handshake and sends no confirmation.
-async fn send_to_legacy_master(address: SocketAddr, location: &MasterLocation) {
-    if let Ok(Ok(client)) =
-        timeout(LEGACY_MASTER_TIMEOUT, location_at(address, location).connect(CONNECT_TIMEOUT))
-            .await
-    {
-        client.close().await;
-    }
-}
-
 /// Returns a location for the master at `address`, using the same keys as `location`.
 pub fn location_at(address: SocketAddr, location: &MasterLocation) -> MasterLocation {
     MasterLocation {
@@ -259,7 +239,6 @@ pub fn location_at(address: SocketAddr, location: &MasterLocation) -> MasterLoca
 }
 
 const SEND_TIMEOUT: Duration = Duration::from_millis(2_500);
-const LEGACY_MASTER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to wait for confirmations from hosts that this command cannot find. Those hosts poll
 /// every three seconds.

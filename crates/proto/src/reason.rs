@@ -2,8 +2,7 @@
 //!
 //! A daemon creates a [`Note`] or an [`Explanation`] and sends it as a [`Sentence`]. The client
 //! formats the value with the `Display` implementations in [`crate::text`]. Code must not match on
-//! that text. The one exception is [`crate::legacy::sentences`], for older peers that send only
-//! text.
+//! that text. The one exception is `phrases`, for sentences that arrive only as text.
 //!
 //! To add a reason, append a variant to its enum and write its message. Variants are numbered on
 //! the wire, so a released variant must keep its position and fields. An older client that does not
@@ -11,6 +10,7 @@
 
 mod explanation;
 mod note;
+pub(crate) mod phrases;
 mod problem;
 mod sentence;
 mod wait;

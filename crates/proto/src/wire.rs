@@ -5,7 +5,7 @@
 //! type, and `schema` numbers the payload formats of that kind: a released format never changes, so
 //! a new format gets the next number.
 //!
-//! Each side first sends `Hello`, which negotiates the protocol version for the whole connection.
+//! Each side first sends `Hello`, and refuses a peer of another protocol version.
 //!
 //! The decoder treats its input as untrusted. It returns a [`WireError`] for a payload longer than
 //! `limits::FRAME_BYTES_MAX`, an unknown kind or schema, trailing bytes, a list longer than
@@ -99,19 +99,6 @@ use crate::peer::Role;
 /// The oldest and newest protocol versions that this release supports. They are equal, because a
 /// release speaks one version and refuses all other peers.
 pub const VERSIONS: (u16, u16) = (14, 14);
-
-/// The first version with task idempotency keys, several templates in a submit, and
-/// [`RetryChanged`].
-pub const KEYS_VERSION: u16 = TENTH_VERSION;
-
-/// The wire version of release 0.4.
-pub const TENTH_VERSION: u16 = 10;
-/// The first version with reserves.
-pub const RESERVES_VERSION: u16 = 12;
-/// The first version whose masters resume a user's interrupted upload.
-pub const RESUME_VERSION: u16 = 12;
-/// The first version with task updates, failure limits and the usage ledger.
-pub const UPDATES_VERSION: u16 = 12;
 
 /// The reason why a link is closed. The numbers are part of the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

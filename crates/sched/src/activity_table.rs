@@ -82,7 +82,7 @@ impl ActivityTable {
     pub fn set_offer(&mut self, link: LinkId, offer: &Offer) {
         if let Some(child) = self.children.get_mut(&link) {
             child.host.clone_from(&offer.host);
-            child.wire_version = muster_proto::legacy::version_of(offer.capabilities);
+            child.wire_version = muster_proto::wire::VERSIONS.1;
             child.is_draining = offer.shapes.is_empty();
             child.resources = offer.shapes.first().map_or(child.resources, |(shape, _)| *shape);
         }

@@ -1,7 +1,6 @@
 //! Reads frames from a control stream, and exchanges the `Hello` frames that open the stream.
 //!
-//! The exchange selects a protocol version. `VERSIONS.0` is the oldest version that this release
-//! supports, and `VERSIONS.1` is the newest.
+//! The exchange refuses a peer that speaks another protocol version.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +19,6 @@ use crate::identity::TrustedKeys;
 #[derive(Debug)]
 pub struct FrameReader {
     stream: RecvStream,
-    /// The negotiated protocol version.
-    version: u16,
     buffer: Vec<u8>,
     /// Offset of the next frame in `buffer`.
     start: usize,
@@ -45,12 +42,7 @@ pub enum FrameError {
 
 impl FrameReader {
     pub fn new(stream: RecvStream) -> FrameReader {
-        FrameReader { stream, version: VERSIONS.0, buffer: Vec::new(), start: 0, trusted: None }
-    }
-
-    /// Returns the negotiated protocol version. It is only meaningful after the `Hello` exchange.
-    pub fn version(&self) -> u16 {
-        self.version
+        FrameReader { stream, buffer: Vec::new(), start: 0, trusted: None }
     }
 
     /// Waits for the next frame from a peer whose role is `from`. Cancel safe.
@@ -91,7 +83,7 @@ impl FrameReader {
         let Some(payload) = unread.get(HEADER_BYTES..length) else {
             return Ok(None);
         };
-        let frame = Frame::decode_from(self.version, header, payload)?;
+        let frame = Frame::decode(header, payload)?;
         self.start += length;
         self.release_buffer();
         Ok(Some(frame))

@@ -15,14 +15,12 @@ use crate::frames::encode_trust_frame;
 
 /// The send queue of one link. The event loop appends frames, and the link's writer takes all
 /// queued bytes at once.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct LinkOutbox {
     state: Mutex<State>,
     wake: Notify,
     /// The code passed to `close`, once it has been called.
     closing: watch::Sender<Option<CloseCode>>,
-    /// The negotiated protocol version.
-    version: u16,
 }
 
 #[derive(Debug, Default)]
@@ -37,29 +35,10 @@ struct State {
 pub struct Overflow;
 
 impl LinkOutbox {
-    pub fn version(&self) -> u16 {
-        self.version
-    }
-
-    /// Creates an outbox for a link that speaks `version`.
-    pub fn new(version: u16) -> LinkOutbox {
-        LinkOutbox {
-            state: Mutex::default(),
-            wake: Notify::default(),
-            closing: watch::Sender::default(),
-            version,
-        }
-    }
-
-    /// Encodes `frame` in the link's protocol version.
-    pub fn encode(&self, frame: &Frame, bytes: &mut Vec<u8>) {
-        frame.encode_for(self.version, bytes);
-    }
-
     /// Queues `frame` without waking the writer. Call [`LinkOutbox::flush`] after a batch of
     /// frames.
     pub fn push(&self, frame: &Frame) -> Result<(), Overflow> {
-        self.append(|queued| self.encode(frame, queued))
+        self.append(|queued| frame.encode(queued))
     }
 
     /// Appends encoded frames.

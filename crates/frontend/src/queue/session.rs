@@ -555,11 +555,7 @@ impl QueueSession<'_> {
                 add_submitted(&self.client, &Vec::from_iter(in_runs));
                 self.state.register(&numbers, &ranges);
             }
-            Err(
-                error @ (ClientError::SubmitRefused(_)
-                | ClientError::TooLarge { .. }
-                | ClientError::EarlierRelease { .. }),
-            ) => {
+            Err(error @ (ClientError::SubmitRefused(_) | ClientError::TooLarge { .. })) => {
                 for number in &numbers {
                     self.state.fail_task(*number, TaskError::Refused(error.to_string()));
                 }

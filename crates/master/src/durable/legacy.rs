@@ -1,6 +1,5 @@
 //! Reads the journal record formats of earlier releases. These formats are no longer written.
 
-use muster_proto::legacy::frames::convert;
 use muster_proto::legacy::outcome::{Outcome, RESULT_SCHEMA, read_measurements};
 use muster_proto::legacy::task::{TaskBody, Template};
 use muster_proto::machine::InvalidRecord;
@@ -92,6 +91,10 @@ pub(crate) fn decode(kind: u8, schema: u8, payload: &[u8]) -> Result<MasterEvent
         (14, 1..=TASK_SCHEMA) => MasterEvent::Ready(read(payload)?),
         _ => return Err(InvalidRecord::Newer { kind, schema }),
     })
+}
+
+fn convert<A: Into<B>, B>(list: Vec<A>) -> Vec<B> {
+    list.into_iter().map(Into::into).collect()
 }
 
 impl From<LegacyStatePart> for StatePart {

@@ -3,10 +3,9 @@
 
 use std::sync::Arc;
 
-use muster_proto::legacy::capabilities_of;
 use muster_proto::task::{Argv, SLOT_MARK, TaskBody, Template};
 use muster_proto::wire::{Offer, Submit};
-use muster_proto::{LinkId, TaskId};
+use muster_proto::{Capabilities, LinkId, TaskId};
 use muster_testkit::samples::offer;
 
 use crate::harness::{Harness, template};
@@ -17,14 +16,15 @@ fn a_task_waits_for_a_release_that_can_run_it_and_explain_says_so() {
     let argv =
         Argv::new(&["echo".to_owned(), SLOT_MARK.to_string()]).expect("the arguments are valid");
     let with_slot = TaskBody { argv, ..TaskBody::default() };
-    // Wire version 1 (the worker "old") supports neither `--feature` nor the slot number `{%}`.
-    // Wire version 8 (the worker "later") supports both.
+    // The worker "old" supports neither `--feature` nor the slot number `{%}`.
+    // The worker "later" supports both.
     for (demanding_template, body, feature_name) in
         [(with_feature, TaskBody::default(), "--feature"), (template(0), with_slot, "{%}")]
     {
         for connects_before_submit in [true, false] {
             let mut harness = Harness::new();
-            let mut worker = connects_before_submit.then(|| add_worker(&mut harness, "old", 1));
+            let mut worker =
+                connects_before_submit.then(|| add_worker(&mut harness, "old", Capabilities::NONE));
             let user = harness.add_user();
             let task_template = Arc::new(demanding_template.clone());
             let tasks = vec![body.clone()];
@@ -40,22 +40,22 @@ fn a_task_waits_for_a_release_that_can_run_it_and_explain_says_so() {
             );
             // Task 1 above needs the newer release, while task 2 runs on any release.
             harness.submit_tasks(template(0), 1);
-            let old_worker = *worker.get_or_insert_with(|| add_worker(&mut harness, "old", 1));
+            let old_worker =
+                *worker.get_or_insert_with(|| add_worker(&mut harness, "old", Capabilities::NONE));
             assert_eq!(take_assigned_ids(&mut harness, old_worker), [TaskId(2)]);
             let explanation = harness.explain(1).pop().expect("the explanation is not empty");
             assert!(
                 explanation.contains("earlier release") && explanation.contains(feature_name),
                 "{explanation}"
             );
-            let new_worker = add_worker(&mut harness, "later", 8);
+            let new_worker = add_worker(&mut harness, "later", Capabilities::ALL);
             assert_eq!(take_assigned_ids(&mut harness, new_worker), [TaskId(1)]);
         }
     }
 }
 
-fn add_worker(harness: &mut Harness, name: &str, wire_version: u16) -> LinkId {
+fn add_worker(harness: &mut Harness, name: &str, capabilities: Capabilities) -> LinkId {
     let worker = harness.add_worker(name, 0);
-    let capabilities = capabilities_of(wire_version);
     harness.receive(worker, Offer { capabilities, ..offer(4) });
     harness.tick();
     worker

@@ -11,10 +11,9 @@ use muster_proto::limits::{EXPLAINED_MAX, OUTCOMES_OUT_MAX};
 use muster_proto::machine::{FetchResult, Input};
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::wire::{
-    CacheStatus, Cancelled, DataUnavailable, FindData, FoundData, Frame, OutputUnavailable,
-    ReadOutputReply, Status, StatusReply, SubmitRefusal, Submitted,
+    CacheStatus, Cancelled, Frame, Status, StatusReply, SubmitRefusal, Submitted,
 };
-use muster_proto::{LinkId, Peer, RelPath, Role, TaskId};
+use muster_proto::{LinkId, Peer, Role, TaskId};
 
 use crate::harness::{Harness, cancelled, failure, peer, template};
 
@@ -345,37 +344,4 @@ fn a_submitter_touches_only_tasks_of_their_own() {
     harness.cancel(owner, &[(1, 6)]);
     harness.tick();
     assert_eq!(harness.take_frames(owner), [Frame::from(Cancelled { count: 5 })]);
-}
-
-#[test]
-fn a_foreman_of_an_earlier_release_offers_no_data() {
-    let mut harness = Harness::new();
-    let foreman = harness.connect(&peer(Role::Foreman, "f1"));
-    let user = harness.connect(&peer(Role::User, "u"));
-    harness.take_frames(foreman);
-    let find = FindData {
-        ask: 7,
-        master: None,
-        site: peer(Role::Foreman, "f1").site,
-        path: RelPath::new("genomes/x").expect("the path is valid"),
-        person: None,
-    };
-    harness.receive(user, find);
-    let request = harness.take_frames(foreman).pop().expect("the foreman gets the request");
-    // Wire version 1 has no `FindData`, so an old foreman receives `ReadOutput` instead.
-    let legacy_frame = {
-        let mut bytes = Vec::new();
-        request.encode_for(1, &mut bytes);
-        let (head, payload) = bytes.split_first_chunk().expect("the frame has a header");
-        let header = muster_proto::wire::Header::read(*head).expect("the header is valid");
-        Frame::decode(header, payload).expect("the frame decodes")
-    };
-    let Frame::ReadOutput(read) = legacy_frame else {
-        panic!("wire version 1 does not have {legacy_frame:?}")
-    };
-    let ask = read.ask;
-    let seen = Err(OutputUnavailable::Waiting);
-    harness.receive(foreman, ReadOutputReply { ask, seen });
-    let found = Err(DataUnavailable::NotOffered);
-    assert_eq!(harness.take_frames(user), [Frame::from(FoundData { ask: 7, found })]);
 }

@@ -331,7 +331,7 @@ async fn measure(link: &Link, steps: &mut Steps) {
         Ok(streams) => streams,
         Err(error) => return steps.add("version", false, error.to_string()),
     };
-    steps.add("version", true, format!("both speak version {}", frames.version()));
+    steps.add("version", true, format!("both speak version {}", muster_proto::wire::VERSIONS.1));
     if link.peer().role == Role::Catalog {
         return;
     }

@@ -11,7 +11,6 @@ use std::time::Duration;
 use muster_proto::catalog::{
     CatalogCommand, Filter, Freshness, KeyKind, Member, Pattern, Refusal, Value,
 };
-use muster_proto::legacy::LAST_VERSION;
 use muster_proto::wire::CloseCode;
 use muster_transport::catalog::connection::connect_to;
 use muster_transport::catalog::{CatalogClient, CatalogError};
@@ -63,10 +62,8 @@ async fn try_to_raise(
     for entry in
         client.list(&match_all(KeyKind::Member), Freshness::Linearizable, REQUEST_TIMEOUT).await?.0
     {
-        // A replica lacks claims if it speaks a legacy wire protocol (up to `LAST_VERSION`). A
-        // replica that does not answer also counts as not upgraded, because `None < Some(_)`.
         if let Value::Member(member) = &entry.item.value
-            && wire_version_of(member, credentials).await <= Some(LAST_VERSION)
+            && !answers(member, credentials).await
         {
             return Ok(RaiseOutcome::NotUpgraded);
         }
@@ -81,18 +78,18 @@ async fn try_to_raise(
     Ok(RaiseOutcome::Raised)
 }
 
-/// Returns a replica's wire protocol version, or `None` if it does not answer.
-pub(super) async fn wire_version_of(member: &Member, credentials: &Credentials) -> Option<u16> {
+/// Returns whether a replica answers, which shows that it speaks the same wire version.
+pub(super) async fn answers(member: &Member, credentials: &Credentials) -> bool {
     for address in muster_transport::catalog::tunnelled::resolve_member(member, credentials).await {
-        if let Ok(Ok((link, (_, frames)))) =
+        if let Ok(Ok((link, _streams))) =
             timeout(DIAL_TIMEOUT, connect_to(address, credentials)).await
         {
-            let version = (*link.peer() == member.peer).then(|| frames.version());
+            let is_member = *link.peer() == member.peer;
             link.finish(CloseCode::Done).await;
-            return version;
+            return is_member;
         }
     }
-    None
+    false
 }
 
 /// The command version that introduced claims. A later version is set only when a command needs it,

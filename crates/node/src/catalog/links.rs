@@ -13,9 +13,7 @@ use std::time::Duration;
 use muster_catalog::{CatalogReplica, ReplicaInput};
 use muster_proto::catalog::raft::Message;
 use muster_proto::catalog::{Member, NodeId};
-use muster_proto::wire::{
-    CatalogCancel, CatalogRequest, CloseCode, Frame, ReplicaHello, TENTH_VERSION,
-};
+use muster_proto::wire::{CatalogCancel, CatalogRequest, CloseCode, Frame, ReplicaHello};
 use muster_proto::{Peer, Role, Span, Time};
 use muster_transport::Backoff;
 use muster_transport::endpoint::{Link, LinkKind, Listener};
@@ -212,8 +210,7 @@ impl ReplicaLinks {
         }
     }
 
-    /// Reports each link to the replica's state machine: its round-trip time, and whether the peer
-    /// accepts forwarded client requests (from wire version 10).
+    /// Reports each link's round-trip time to the replica's state machine.
     pub(super) fn measure(&self) -> Vec<ReplicaInput> {
         let measure =
             |(node, ActiveLink { link, .. }): (&NodeId, &ActiveLink)| ReplicaInput::LinkMeasured {
@@ -221,7 +218,7 @@ impl ReplicaLinks {
                 round_trip: muster_transport::catalog::connection::to_span(
                     link.link.statistics().rtt,
                 ),
-                takes_forwarded: link.outbox.version() >= TENTH_VERSION,
+                takes_forwarded: true,
             };
         self.links.iter().map(measure).collect()
     }
@@ -375,7 +372,7 @@ impl LinkContext {
         is_outgoing: bool,
     ) {
         let link_id = ReplicaLinkId(next_link_number());
-        let outbox = Arc::new(LinkOutbox::new(frames.version()));
+        let outbox = Arc::new(LinkOutbox::default());
         let mut tasks = Tasks::new();
         let writer = Arc::clone(&outbox);
         let writer_link = link.clone();
@@ -410,7 +407,7 @@ impl LinkContext {
         first: Frame,
     ) {
         let client = ClientId(next_link_number());
-        let outbox = Arc::new(LinkOutbox::new(frames.version()));
+        let outbox = Arc::new(LinkOutbox::default());
         let mut tasks = Tasks::new();
         let writer = Arc::clone(&outbox);
         let writer_link = link.clone();

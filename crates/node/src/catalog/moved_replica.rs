@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use muster_catalog::COMMAND_VERSION;
 use muster_proto::catalog::{CatalogCommand, Member, NodeId, Refusal};
-use muster_proto::wire::TENTH_VERSION;
 use muster_transport::catalog::addresses::{
     advertised_addresses, is_own_address, resolve, same_host_address,
 };
@@ -14,7 +13,7 @@ use muster_transport::catalog::{CatalogClient, CatalogError};
 use muster_transport::identity::Credentials;
 use tokio::time::sleep;
 
-use super::command_version::wire_version_of;
+use super::command_version::answers;
 
 /// A replica's node id and configured addresses.
 #[derive(Debug)]
@@ -66,10 +65,10 @@ async fn register_if_changed(
     let result = client.command(command.clone(), REQUEST_TIMEOUT).await;
     // `NeedsUpgrade` means that the catalog has not enabled `MoveReplica` yet. Enable it by raising
     // the command version, and try again. That is safe only if every other replica understands the
-    // command, which it shows by answering with wire version 10 or later.
+    // command, which it shows by answering.
     if result == Err(CatalogError::Refused(Refusal::NeedsUpgrade)) {
         for member in &others {
-            if wire_version_of(member, credentials).await < Some(TENTH_VERSION) {
+            if !answers(member, credentials).await {
                 return result.map(drop);
             }
         }

@@ -20,7 +20,6 @@ use muster_proto::limits::INPUTS_PER_TURN_MAX;
 use muster_proto::machine::{Gate, Machine as _, Record as _};
 use muster_proto::wire::{
     Addresses, CatalogOperation, CatalogRequest, CatalogResponse, CloseCode, Frame, RaftMessage,
-    TENTH_VERSION,
 };
 use muster_proto::{Lsn, Peer, Span, Time};
 use muster_transport::clock::Clock;
@@ -356,18 +355,15 @@ impl Replica {
         if self.clients.len() >= CLIENTS_MAX {
             return client.outbox.close(CloseCode::Full);
         }
-        // Only clients with wire version 10 or later are sent this message.
-        if client.outbox.version() >= TENTH_VERSION {
-            let addresses = Addresses {
-                seen_from: address.ip().to_canonical().to_string(),
-                catalog: Vec::new(),
-                round_trip: self.catalog.round_trip(),
-                wall_ms: muster_transport::clock::wall_ms(),
-            };
-            // The push cannot fail, because the outbox is still empty.
-            client.outbox.push(&addresses.into()).ok();
-            self.clients_to_flush.insert(id);
-        }
+        let addresses = Addresses {
+            seen_from: address.ip().to_canonical().to_string(),
+            catalog: Vec::new(),
+            round_trip: self.catalog.round_trip(),
+            wall_ms: muster_transport::clock::wall_ms(),
+        };
+        // The push cannot fail, because the outbox is still empty.
+        client.outbox.push(&addresses.into()).ok();
+        self.clients_to_flush.insert(id);
         self.clients.insert(id, client);
     }
 

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use muster_proto::limits::ADDRESSES_MAX;
 use muster_proto::reason::NoteKind;
-use muster_proto::wire::{Addresses, Frame, TENTH_VERSION};
+use muster_proto::wire::{Addresses, Frame};
 use muster_transport::catalog::addresses::for_other_hosts;
 use muster_transport::endpoint::Link;
 use muster_transport::identity::Credentials;
@@ -66,8 +66,7 @@ impl AddressBook {
     /// completes.
     pub(super) async fn send_updates(&self, link: &Link, outbox: &LinkOutbox) {
         let mut catalog = self.catalog.subscribe();
-        // Peers with an older protocol version do not know the `Addresses` frame.
-        while outbox.version() >= TENTH_VERSION {
+        loop {
             let ip = link.remote_address().ip().to_canonical();
             let mut replicas = catalog.borrow_and_update().clone();
             if !ip.is_loopback() {

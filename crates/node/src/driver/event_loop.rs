@@ -541,11 +541,7 @@ where
     }
 
     fn send(&mut self, link: LinkId, mut frame: Frame, gate: Gate) {
-        // Drop `Activity` frames for a parent that runs an older release, which neither understands
-        // nor needs them.
-        let is_unsupported =
-            matches!(frame, Frame::Activity(_)) && self.links.is_earlier_release(link);
-        if !self.links.contains(link) && link != OWN_LINK || is_unsupported {
+        if !self.links.contains(link) && link != OWN_LINK {
             return;
         }
         if let Some(reply) = status::status_reply_mut(&mut frame) {
@@ -587,7 +583,10 @@ where
                 self.close_slow_link(link);
             }
         } else {
-            let bytes = self.links.encode(link, &frame);
+            let mut bytes = Vec::new();
+            if self.links.contains(link) {
+                frame.encode(&mut bytes);
+            }
             self.apply_when_durable(gate, Effect::Frame { link, bytes });
         }
     }

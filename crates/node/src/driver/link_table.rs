@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use muster_proto::legacy::LAST_VERSION;
 use muster_proto::machine::Relation;
 use muster_proto::wire::{CloseCode, Frame};
 use muster_proto::{LinkId, Peer, Role};
@@ -98,22 +97,6 @@ impl LinkTable {
         self.queue(id, |outbox| outbox.push_encoded(bytes))
     }
 
-    /// Returns whether the link's peer runs an earlier release that speaks a legacy wire version,
-    /// that is, `legacy::LAST_VERSION` or lower.
-    pub(super) fn is_earlier_release(&self, id: LinkId) -> bool {
-        let entry = self.links.get(&id);
-        entry.is_some_and(|entry| entry.outbox.version() <= LAST_VERSION)
-    }
-
-    /// Encodes `frame` in the link's wire version. Returns no bytes if the link is gone.
-    pub(super) fn encode(&self, id: LinkId, frame: &Frame) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        if let Some(entry) = self.links.get(&id) {
-            entry.outbox.encode(frame, &mut bytes);
-        }
-        bytes
-    }
-
     fn queue(
         &mut self,
         id: LinkId,
@@ -163,12 +146,11 @@ impl LinkTable {
     }
 
     /// Returns the link's peer if files should be pushed to it before it requests them. That is the
-    /// case for a master or foreman on a high-latency link, provided that its release accepts
-    /// pushed files.
+    /// case for a master or foreman on a high-latency link.
     pub(super) fn push_target(&self, id: LinkId) -> Option<&Peer> {
-        let LinkEntry { link, outbox, .. } = self.links.get(&id)?;
+        let LinkEntry { link, .. } = self.links.get(&id)?;
         let is_scheduler = matches!(link.peer().role, Role::Master | Role::Foreman);
-        (is_scheduler && outbox.version() > LAST_VERSION && link.is_distant()).then(|| link.peer())
+        (is_scheduler && link.is_distant()).then(|| link.peer())
     }
 
     pub(super) fn id_of(&self, peer: &Peer) -> Option<LinkId> {

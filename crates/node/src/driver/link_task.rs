@@ -225,7 +225,7 @@ impl LinkContext {
         let (send_stream, frames) = handshake?;
         let _open_link = self.open_links.subscribe();
         let id = LinkId(self.next_link_id.fetch_add(1, Ordering::Relaxed));
-        let outbox = Arc::new(LinkOutbox::new(frames.version()));
+        let outbox = Arc::new(LinkOutbox::default());
         let new_link = NewLink { id, link: link.clone(), relation, outbox: Arc::clone(&outbox) };
         if self.events.send(LinkEvent::Up(Box::new(new_link))).await.is_err() {
             return Ok(());

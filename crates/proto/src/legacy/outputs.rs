@@ -1,4 +1,4 @@
-//! Encodes and decodes a result's list of outputs. All wire versions and journals use this format.
+//! Encodes and decodes a result's list of outputs. The wire and all journals use this format.
 //!
 //! The encoded list holds three kinds of item, and represents each item as a file entry:
 //!
@@ -174,26 +174,6 @@ impl<'a> JoinedList<'a> {
         entries.extend(files);
         entries
     }
-
-    /// Returns the entries that wire version 8 can read.
-    pub(super) fn to_v8(&self) -> Vec<OutputEntry> {
-        let supported = self.entries().into_iter().filter_map(|entry| {
-            let kind = if let EntryKind::AttributedAtSite(_) = entry.kind {
-                EntryKind::Site
-            } else if let EntryKind::Unchanged(_) | EntryKind::UnchangedPack = entry.kind {
-                return None;
-            } else {
-                entry.kind
-            };
-            Some(OutputEntry {
-                name: RelPath::new(entry.name).ok()?,
-                file: entry.file,
-                executable: entry.executable,
-                kind,
-            })
-        });
-        supported.collect()
-    }
 }
 
 impl Serialize for JoinedList<'_> {
@@ -211,15 +191,6 @@ impl EntrySlot {
     /// Returns the slot that this release writes at `index`.
     fn default_at(index: usize) -> Self {
         Self { index, digest: Digest([0; 32]), executable: false }
-    }
-}
-
-/// Reduces the entries to what wire version 1 can read: files without attributes.
-pub(super) fn downgrade_to_v1(entries: &mut Vec<OutputEntry>) {
-    use EntryKind::{LowerLimit, Master, Site, Special, Unnamed};
-    entries.retain(|entry| !matches!(entry.kind, Unnamed | Special | LowerLimit));
-    for entry in entries.iter_mut().filter(|entry| entry.kind != Site) {
-        entry.kind = Master;
     }
 }
 

@@ -1,4 +1,4 @@
-//! The format of tasks in wire versions 1 to 8, and in the journals of the same releases.
+//! The format of tasks in journal records up to schema 7, and in `muster journal export`.
 //!
 //! In this format, six settings are encoded as environment variables (see `set_variable`).
 //! Dependencies and software are encoded as input files. The remaining settings are part of the
@@ -84,41 +84,13 @@ enum DependencyKind {
     Output,
 }
 
-impl Template {
-    /// Removes the settings that wire version 1 cannot read. Tasks that need them are never sent to
-    /// version 1 peers.
-    pub(super) fn downgrade_to_v1(&mut self) {
-        if let Command::Program(settings) | Command::Extended { settings, .. } = &self.command {
-            self.command = Command::Exec(settings.argv.clone());
-        }
-        self.environment.retain(|(name, _)| name != variables::BATCH_JOB);
-        downgrade_files_to_v1(&mut self.inputs, &mut self.outputs);
-    }
-}
-
-impl TaskBody {
-    /// Replaces file options that wire version 1 cannot read with their closest equivalents.
-    pub(super) fn downgrade_to_v1(&mut self) {
-        downgrade_files_to_v1(&mut self.inputs, &mut self.outputs);
-    }
-
-    /// Accepts a required output even if it already existed when the task started.
-    ///
-    /// Wire version 8 resumes a task by sending the outputs that an earlier attempt saved as
-    /// inputs. These files are therefore in the sandbox from the start, and must still count as
-    /// outputs.
-    pub(super) fn accept_saved_outputs(&mut self) {
-        allow_existing_outputs(&mut self.outputs);
-    }
-}
-
 fn allow_existing_outputs(outputs: &mut [OutputFile]) {
     for output in outputs.iter_mut().filter(|output| output.need == OutputNeed::Required) {
         output.need = OutputNeed::Present;
     }
 }
 
-/// Converts outputs to wire version 8, which represents a checkpoint as an output that is returned
+/// Converts outputs to this format, which represents a checkpoint as an output that is returned
 /// on failure.
 fn to_legacy_outputs(outputs: &[OutputFile]) -> Vec<OutputFile> {
     let mut outputs = outputs.to_vec();
@@ -126,19 +98,6 @@ fn to_legacy_outputs(outputs: &[OutputFile]) -> Vec<OutputFile> {
         output.when = model::ReturnWhen::Failure;
     }
     outputs
-}
-
-fn downgrade_files_to_v1(inputs: &mut [InputFile], outputs: &mut [OutputFile]) {
-    for input in inputs {
-        input.form = match input.form {
-            InputKind::File(attributes) if attributes.is_executable() => InputKind::Program,
-            InputKind::File(_) | InputKind::Software | InputKind::After { .. } => InputKind::Data,
-            form @ (InputKind::Data | InputKind::Program | InputKind::Archive) => form,
-        };
-    }
-    for output in outputs.iter_mut().filter(|output| output.need == OutputNeed::Present) {
-        output.need = OutputNeed::Required;
-    }
 }
 
 impl From<&model::Template> for Template {

@@ -2,13 +2,13 @@
 //! locations.
 //!
 //! A line is sent as a `Sentence<Explanation>`. It normally holds the typed value, but a line from
-//! another release may be only text, which `legacy::sentences` then interprets.
+//! another release may be only text, which `phrases` then interprets.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Note, Sentence, Wait, WaitCause};
-use crate::legacy::sentences;
 use crate::outcome::{Failure, Loss, MixedInput, Outcome, OutcomeKind, Resource};
+use crate::reason::phrases;
 use crate::text::explanation_text::describe_loss;
 use crate::wire::JobEnd;
 use crate::{AttemptNo, Peer, Resources, Span, TaskId};
@@ -218,7 +218,7 @@ impl Sentence<Explanation> {
             Sentence::Typed(line) => {
                 matches!(&**line, Explanation::State { state, .. } if state.may_wait())
             }
-            Sentence::Text(text) => sentences::says_waiting(text),
+            Sentence::Text(text) => phrases::says_waiting(text),
         }
     }
 
@@ -231,7 +231,7 @@ impl Sentence<Explanation> {
     /// if a worker pool has added a note about the wait.
     pub fn is_refused_call(&self) -> bool {
         if let Sentence::Text(text) = self {
-            return sentences::is_refused_call(text);
+            return phrases::is_refused_call(text);
         }
         self.wait().is_some_and(|(_, wait)| {
             wait.pool_notes.is_empty()
@@ -246,7 +246,7 @@ impl Sentence<Explanation> {
     /// Returns a description of the cause, if this line reports a lost attempt.
     pub fn loss_text(&self) -> Option<&str> {
         if let Sentence::Text(text) = self {
-            return sentences::loss_in(text);
+            return phrases::loss_in(text);
         }
         let Explanation::Event { event: TaskEvent::Lost(_, loss), .. } = self.typed()? else {
             return None;
@@ -257,7 +257,7 @@ impl Sentence<Explanation> {
     /// Returns the person, if this line says who has submitted the task.
     pub fn submitter(&self) -> Option<&str> {
         if let Sentence::Text(text) = self {
-            return sentences::submitter_in(text);
+            return phrases::submitter_in(text);
         }
         let Explanation::Submitter { name } = self.typed()? else {
             return None;

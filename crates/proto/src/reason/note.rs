@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Sentence;
 use crate::counted::Counted;
-use crate::legacy::sentences;
 use crate::outcome::{Failure, Loss, MixedInput};
 use crate::peer::{Peer, Role};
+use crate::reason::phrases;
 use crate::wire::JobEnd;
 use crate::{Span, TaskId};
 
@@ -227,7 +227,7 @@ impl Sentence<Note> {
                 let peer = note.origin.as_ref().or(note.kind.peer())?;
                 Some(&peer.site)
             }),
-            Sentence::Text(text) => sentences::site_of_note(text),
+            Sentence::Text(text) => phrases::site_of_note(text),
         }
     }
 
@@ -235,7 +235,7 @@ impl Sentence<Note> {
     pub fn is_share(&self) -> bool {
         match self {
             Sentence::Typed(note) => matches!(note.kind, NoteKind::Share { .. }),
-            Sentence::Text(text) => sentences::is_share(text),
+            Sentence::Text(text) => phrases::is_share(text),
         }
     }
 
@@ -249,7 +249,7 @@ impl Sentence<Note> {
     pub fn is_silent_link(&self) -> bool {
         match self {
             Sentence::Typed(note) => matches!(note.kind, NoteKind::LinkSilent { .. }),
-            Sentence::Text(text) => sentences::is_silent_link(text),
+            Sentence::Text(text) => phrases::is_silent_link(text),
         }
     }
 
@@ -261,7 +261,7 @@ impl Sentence<Note> {
                 NoteKind::PoolsIdle { site: own, pools }
                     if own == site && pools.iter().any(|idle| idle.name == pool)
             ),
-            Sentence::Text(text) => sentences::is_about_pool(text, site, pool),
+            Sentence::Text(text) => phrases::is_about_pool(text, site, pool),
         }
     }
 
@@ -272,7 +272,7 @@ impl Sentence<Note> {
             (Some(this), Some(other)) => {
                 this.origin == other.origin && this.kind.is_like(&other.kind)
             }
-            _ => sentences::are_alike(&self.to_string(), &other.to_string()),
+            _ => phrases::are_alike(&self.to_string(), &other.to_string()),
         }
     }
 }

@@ -58,11 +58,6 @@ impl<T: Display> Sentence<T> {
             Sentence::Text(text) => text.clone(),
         }
     }
-
-    /// Discards the typed value, and keeps only the text that is sent to peers.
-    pub(crate) fn reduce_to_text(&mut self) {
-        *self = Sentence::Text(self.to_sent_text());
-    }
 }
 
 impl<T: Display + Serialize> Sentence<T> {

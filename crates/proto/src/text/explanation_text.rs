@@ -1,6 +1,6 @@
 //! Formats the lines that `muster explain` prints.
 //!
-//! Older clients match some of these phrases, so check [`crate::legacy::sentences`] before
+//! Clients match some of these phrases, so check `reason::phrases` before
 //! rewording.
 
 use std::fmt::{self, Display, Formatter};

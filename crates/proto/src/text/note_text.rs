@@ -1,6 +1,6 @@
 //! Formats the notes and warnings that `muster status` and other commands print.
 //!
-//! Older clients match some of these phrases, so check [`crate::legacy::sentences`] before
+//! Clients match some of these phrases, so check `reason::phrases` before
 //! rewording.
 
 use std::fmt::{self, Display, Formatter};

@@ -1,15 +1,15 @@
 //! Formats the reasons why a task is waiting.
 //!
 //! Each message completes a line that starts with "t7 waits:" in `muster explain`, or with
-//! "3 tasks such as t7:" in `muster status`. Older clients search the messages for certain phrases,
-//! so check [`crate::legacy::sentences`] before rewording.
+//! "3 tasks such as t7:" in `muster status`. Clients search the messages for certain phrases,
+//! so check `reason::phrases` before rewording.
 
 use std::fmt::{self, Display, Formatter};
 
 use super::failure_text::{binary_bytes, describe_used_job};
 use super::note_text::{RAISE_RESOURCE, describe_project_resources};
 use super::quantity::counted;
-use crate::legacy::sentences::SERVER_REFUSED;
+use crate::reason::phrases::SERVER_REFUSED;
 use crate::reason::{TasksAhead, Wait, WaitCause};
 
 impl Display for Wait {

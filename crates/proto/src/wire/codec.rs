@@ -1,18 +1,18 @@
-//! Encodes and decodes frames, converting them for older peers where necessary.
+//! Encodes and decodes frames.
 //!
 //! A frame is a header and a payload.
 //!
-//! Since version 9, a payload can end with *tagged fields*, which are named and optional (see
+//! A payload can end with *tagged fields*, which are named and optional (see
 //! `crate::tagged`). Some kinds of frame always have them. The other kinds get them in a `Trailer`,
-//! which is appended only when needed, and only from version 10 on.
+//! which is appended only when needed.
 
 use crate::limits::{FRAME_BYTES_MAX, TASK_FRAME_BYTES_MAX};
 use crate::reason::Kinds;
 use crate::tagged::{self, DecodeError};
+use crate::tagged_fields;
 use crate::wire::bounds::Bounded;
 use crate::wire::frames::{Frame, FrameKind};
-use crate::wire::{Answer, Startable, VERSIONS};
-use crate::{legacy, tagged_fields};
+use crate::wire::{Answer, Explain, ExplainSubject, Startable};
 
 /// The size of a frame header, which holds the payload's length, kind and schema.
 pub const HEADER_BYTES: usize = 8;
@@ -81,9 +81,7 @@ impl Header {
             return Err(WireError::Long { bytes: length });
         }
         match FrameKind::of(kind) {
-            Some(kind) if schema == TAGGED_SCHEMA || legacy::frames::has_schema(kind, schema) => {
-                Ok(Header { bytes: length, kind, schema })
-            }
+            Some(kind) if kind.has_schema(schema) => Ok(Header { bytes: length, kind, schema }),
             Some(_) | None => Err(WireError::Unknown { kind, schema }),
         }
     }
@@ -99,27 +97,16 @@ fn bytes_max(kind: FrameKind) -> usize {
 }
 
 impl Frame {
-    /// Appends the frame to `buffer`, for a peer of the newest version.
+    /// Appends the frame to `buffer`.
     ///
     /// # Panics
     /// Panics if the frame exceeds its size limit, usually [`FRAME_BYTES_MAX`]. Senders must split
     /// large frames first.
     pub fn encode(&self, buffer: &mut Vec<u8>) {
-        self.encode_for(VERSIONS.1, buffer);
-    }
-
-    /// Appends the frame in the format of wire `version`.
-    ///
-    /// # Panics
-    /// Panics in the same case as [`Frame::encode`].
-    pub fn encode_for(&self, version: u16, buffer: &mut Vec<u8>) {
         let start = buffer.len();
         buffer.extend_from_slice(&[0; HEADER_BYTES]);
-        let (kind, schema) = if version < FIRST_TAGGED_VERSION {
-            legacy::frames::encode(self, version, buffer)
-        } else {
-            self.encode_tagged(version, buffer)
-        };
+        let kind = self.kind();
+        let schema = self.encode_body(buffer);
         let length = buffer.len() - start - HEADER_BYTES;
         assert!(
             length <= bytes_max(kind),
@@ -131,59 +118,31 @@ impl Frame {
         buffer[start + 6..start + 8].copy_from_slice(&schema.to_le_bytes());
     }
 
-    /// Appends the payload for a peer that reads tagged fields. Returns its kind and schema.
-    fn encode_tagged(&self, version: u16, buffer: &mut Vec<u8>) -> (FrameKind, u16) {
-        if version <= legacy::TWELFTH_VERSION
-            && let Some(earlier) = legacy::v12::earlier_frame(self)
-        {
-            return earlier.encode_tagged(version, buffer);
-        }
-        let downgraded = if version == FIRST_TAGGED_VERSION {
-            legacy::v9::earlier_frame(self).or_else(|| legacy::sentences::earlier_frame(self))
-        } else if version <= legacy::ELEVENTH_VERSION {
-            legacy::v11::earlier_frame(self)
-        } else {
-            None
-        };
-        let outgoing = downgraded.as_ref().unwrap_or(self);
-        outgoing.encode_payload(buffer);
+    /// Appends the payload and its trailer, if it needs one. Returns the schema.
+    fn encode_body(&self, buffer: &mut Vec<u8>) -> u16 {
+        self.encode_payload(buffer);
         if self.kind().has_tagged_fields() {
-            return (self.kind(), TAGGED_SCHEMA);
-        }
-        // The trailer belongs to the original kind, so omit it if the downgrade changed the kind.
-        if outgoing.kind() != self.kind() {
-            return (outgoing.kind(), legacy::frames::plain_schema(outgoing));
-        }
-        // Only peers after version 9 get a trailer.
-        match Trailer::of(self).filter(|_| version > FIRST_TAGGED_VERSION) {
-            Some(trailer) => {
-                tagged::append(&trailer, buffer);
-                (self.kind(), TAGGED_SCHEMA)
-            }
-            None => (self.kind(), legacy::frames::plain_schema(self)),
+            TAGGED_SCHEMA
+        } else if let Some(trailer) = Trailer::of(self) {
+            tagged::append(&trailer, buffer);
+            TAGGED_SCHEMA
+        } else if matches!(self, Frame::Explain(Explain { subject: ExplainSubject::Tasks(..) })) {
+            TASK_LIST_SCHEMA
+        } else {
+            PLAIN_SCHEMA
         }
     }
 
-    /// Decodes the payload that followed `header`, from a peer of the newest version.
+    /// Decodes the payload that followed `header`.
     ///
     /// # Errors
     /// Returns [`WireError::Malformed`], [`WireError::UnknownField`] or [`WireError::Beyond`].
     pub fn decode(header: Header, payload: &[u8]) -> Result<Frame, WireError> {
-        Frame::decode_from(VERSIONS.1, header, payload)
-    }
-
-    /// Decodes the payload that followed `header`, from a peer that speaks `version`.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`Frame::decode`].
-    pub fn decode_from(version: u16, header: Header, payload: &[u8]) -> Result<Frame, WireError> {
         let kind = header.kind as u16;
         let decoded = if payload.len() != header.bytes as usize {
             Err(DecodeError::Malformed)
-        } else if header.schema == TAGGED_SCHEMA {
-            decode_tagged(header.kind, payload)
         } else {
-            legacy::frames::decode(version, header, payload)
+            decode_body(header, payload)
         };
         match decoded {
             Ok(frame) if frame.within() => Ok(frame),
@@ -195,6 +154,14 @@ impl Frame {
 }
 
 impl FrameKind {
+    fn has_schema(self, schema: u16) -> bool {
+        match schema {
+            PLAIN_SCHEMA => !self.has_tagged_fields(),
+            TASK_LIST_SCHEMA => self == FrameKind::Explain,
+            _ => schema == TAGGED_SCHEMA,
+        }
+    }
+
     /// Whether the payload of this kind is written with [`crate::tagged_fields`].
     pub fn has_tagged_fields(self) -> bool {
         matches!(
@@ -212,11 +179,10 @@ impl FrameKind {
     }
 }
 
-/// Decodes a payload that ends with tagged fields. Accepts them on every kind of frame, because a
-/// later release may add some.
-fn decode_tagged(kind: FrameKind, payload: &[u8]) -> Result<Frame, DecodeError> {
-    let (mut frame, rest) = Frame::decode_payload(kind, payload)?;
-    if !kind.has_tagged_fields() {
+/// Decodes a payload and its trailer. Accepts tagged fields on every kind of frame.
+fn decode_body(header: Header, payload: &[u8]) -> Result<Frame, DecodeError> {
+    let (mut frame, rest) = Frame::decode_payload(header.kind, payload)?;
+    if header.schema == TAGGED_SCHEMA && !header.kind.has_tagged_fields() {
         tagged::read::<Trailer>(rest)?.apply_to(&mut frame);
     } else if !rest.is_empty() {
         return Err(DecodeError::Malformed);
@@ -287,7 +253,9 @@ impl Trailer {
     }
 }
 
+/// The schema number of payloads without tagged fields.
+const PLAIN_SCHEMA: u16 = 1;
+/// The schema number of an `Explain` about several tasks.
+const TASK_LIST_SCHEMA: u16 = 2;
 /// The schema number of payloads that end with tagged fields.
 const TAGGED_SCHEMA: u16 = 9;
-/// The first wire version that supports tagged fields.
-const FIRST_TAGGED_VERSION: u16 = 9;

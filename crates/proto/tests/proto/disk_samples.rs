@@ -1,11 +1,10 @@
-//! Tests the encoding of the frames that report full disks. Protocol version 9 lacks the
-//! failures `NoRoom` and `DirectoryFull`, so its peers get errno 28 (`ENOSPC`) instead.
+//! Tests the encoding of the frames that report full disks.
 
-use muster_proto::outcome::{AttemptEnd, AttemptReport, Failure, Loss};
+use muster_proto::outcome::{AttemptEnd, AttemptReport, Failure};
 use muster_proto::wire::{Frame, Inventory, Reports};
 use muster_proto::{MasterId, TaskId};
 
-use crate::golden::{decoded, encoded, encoded_for, golden};
+use crate::golden::{decoded, encoded, golden};
 use crate::samples::{attempt_no, digest, run_result};
 
 /// Builds a frame that reports two failed attempts and one lost attempt.
@@ -37,14 +36,4 @@ fn disk_full_frames_match_golden_files() {
         golden(&name, &[encoded(&frame)], "a released payload is frozen");
         assert_eq!(decoded(&encoded(&frame)), Some(frame));
     }
-}
-
-#[test]
-fn disk_full_reports_are_downgraded_for_version_9() {
-    let downgraded = reports(
-        AttemptEnd::Lost(Loss::NoSpace),
-        // Both failures become errno 28, `ENOSPC`.
-        [28, 28].map(Failure::CannotStart),
-    );
-    assert_eq!(decoded(&encoded_for(9, &disk_full_reports())), Some(downgraded));
 }

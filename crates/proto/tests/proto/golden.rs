@@ -10,23 +10,23 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use muster_proto::task::Template;
+use muster_proto::legacy::{outcome, task};
+use muster_proto::outcome::Outcome;
+use muster_proto::task::{TaskBody, Template};
 use muster_proto::wire::bulk::{
     ABSENT, BulkRequest, Groups, PROOF_GROUPS_MAX, REQUEST_BYTES_MAX, SitePeer, decode_source_url,
     encode_proof, encode_source_url,
 };
-use muster_proto::wire::{
-    CloseCode, Frame, FrameKind, HEADER_BYTES, Header, Submit, VERSIONS, WireError,
-};
-use muster_proto::{Capabilities, SourceUrl, tagged};
+use muster_proto::wire::{CloseCode, Frame, FrameKind, HEADER_BYTES, Header, VERSIONS, WireError};
+use muster_proto::{SourceUrl, tagged};
 use muster_testkit::golden::read_hex;
 
 use crate::later_samples::{
-    schema_6_samples, schema_7_samples, schema_8_samples, schema_9_samples, submit_with_settings,
+    schema_6_samples, schema_7_samples, schema_8_samples, schema_9_samples,
 };
 use crate::samples::{digest, samples, schema_2_samples, schema_3_samples, schema_4_samples};
 
-/// Encodes a frame for the newest wire version.
+/// Encodes a frame.
 pub fn encoded(frame: &Frame) -> Vec<u8> {
     let mut bytes = Vec::new();
     frame.encode(&mut bytes);
@@ -62,13 +62,6 @@ fn golden_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
-/// Encodes a frame for a peer that speaks `version`.
-pub fn encoded_for(version: u16, frame: &Frame) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    frame.encode_for(version, &mut bytes);
-    bytes
-}
-
 /// Returns the samples for schemas 2 to 8, each paired with its schema number.
 fn earlier_samples() -> impl Iterator<Item = (u16, Frame)> {
     let samples = [
@@ -89,120 +82,46 @@ fn every_frame_kind_matches_its_golden_file() {
     let advice = "a released payload is frozen: add a tagged field instead";
     for &kind in FrameKind::ALL {
         let mut frames = samples(kind);
-        // Choose a wire version that encodes this kind in its first format, schema 1.
-        let version = if kind == FrameKind::Pools {
-            // Use version 8, because version 1 has no `Pools` frame.
-            8
-        } else if kind.has_tagged_fields() {
-            1
-        } else {
-            // This kind has only one format, so the newest version will do.
-            VERSIONS.1
-        };
-        let bytes: Vec<Vec<u8>> = frames.iter().map(|frame| encoded_for(version, frame)).collect();
-        golden(&file_name(kind, 1), &bytes, advice);
-        assert_eq!(Vec::from_iter(bytes.iter().filter_map(|encoding| decoded(encoding))), frames);
-        // A kind that can be extended with tagged (named) fields also has a file for schema 9.
         if kind.has_tagged_fields() {
             frames.extend(schema_9_samples().into_iter().filter(|frame| frame.kind() == kind));
             frames =
                 Vec::from_iter(frames.into_iter().map(crate::waste_samples::with_v9_capabilities));
-            let bytes: Vec<Vec<u8>> = frames.iter().map(encoded).collect();
-            golden(&file_name(kind, 9), &bytes, advice);
-            assert_eq!(
-                Vec::from_iter(bytes.iter().filter_map(|encoding| decoded(encoding))),
-                frames
-            );
+        }
+        let bytes: Vec<Vec<u8>> = frames.iter().map(encoded).collect();
+        golden(&file_name(kind, usual_schema(kind)), &bytes, advice);
+        assert_eq!(Vec::from_iter(bytes.iter().filter_map(|encoding| decoded(encoding))), frames);
+    }
+}
+
+fn usual_schema(kind: FrameKind) -> u16 {
+    if kind.has_tagged_fields() { 9 } else { 1 }
+}
+
+/// The journals of earlier releases hold tasks and outcomes in the same form as these frames.
+#[test]
+fn tasks_and_outcomes_of_earlier_schemas_are_read() {
+    for (schema, frame) in stored_samples() {
+        let bytes = read_hex(&golden_dir().join(file_name(frame.kind(), schema)));
+        let payload = &bytes[HEADER_BYTES..];
+        if let Frame::Submit(submit) = &frame {
+            let (_, _, template, tasks): (u64, u64, task::Template, Vec<task::TaskBody>) =
+                tagged::read(payload).expect("a submit");
+            assert_eq!(Arc::<Template>::from(template), submit.template, "schema {schema}");
+            assert_eq!(Vec::from_iter(tasks.into_iter().map(TaskBody::from)), submit.tasks);
+        } else if let Frame::Outcomes(expected) = &frame {
+            let ((mut outcomes, _), rest): ((Vec<outcome::Outcome>, u64), _) =
+                tagged::take(payload).expect("outcomes");
+            let results = outcomes.iter_mut().filter_map(outcome::Outcome::result_mut);
+            outcome::read_measurements(schema, rest, results).expect("measurements");
+            let outcomes = Vec::from_iter(outcomes.into_iter().map(Outcome::from));
+            assert_eq!(outcomes, expected.outcomes, "schema {schema}");
         }
     }
 }
 
-#[test]
-fn legacy_schemas_decode_and_reencode_for_version_8() {
-    for (schema, frame) in earlier_samples() {
-        let old = read_hex(&golden_dir().join(file_name(frame.kind(), schema)));
-        assert_eq!(decoded(&old).as_ref(), Some(&frame), "schema {schema}");
-        let new = encoded_for(8, &frame);
-        assert_eq!(decoded(&new).as_ref(), Some(&frame), "schema {schema}");
-        // Skip the sample with dependencies, because their placeholder input names may differ.
-        if (frame.kind(), schema) != (FrameKind::Submit, 4) {
-            assert!(new[HEADER_BYTES..].starts_with(&old[HEADER_BYTES..]), "{frame:?}");
-        }
-    }
-}
-
-#[test]
-fn version_8_keeps_settings_and_user_variables_cannot_spoof_them() {
-    let submit = submit_with_settings();
-    let frame = Frame::from(submit.clone());
-    assert_eq!(decoded(&encoded_for(8, &frame)), Some(frame));
-    // Version 8 encodes six settings as environment variables. If a user sets the same variables by
-    // hand, they must be dropped and not become settings.
-    let environment = submit.template.variables();
-    assert_eq!(environment.len(), submit.template.environment.len() + 6);
-    let template = Arc::new(Template { environment, ..Template::default() });
-    let spoofed = Frame::from(Submit { template, ..Submit::default() });
-    let Some(Frame::Submit(read)) = decoded(&encoded_for(8, &spoofed)) else {
-        panic!("expected a Submit frame");
-    };
-    let environment = submit.template.environment.clone();
-    assert_eq!(*read.template, Template { environment, ..Template::default() });
-}
-
-#[test]
-fn frames_are_downgraded_for_version_1() {
-    let newer_frames = earlier_samples().map(|(_, frame)| frame).chain(schema_9_samples());
-    for frame in newer_frames {
-        let bytes = encoded_for(1, &frame);
-        let reduced = decoded(&bytes).expect("a valid frame");
-        // Byte 6 of the header is the low byte of the schema number.
-        assert!(bytes[6] == 1 && reduced != frame, "{frame:?}");
-        assert_eq!(encoded_for(1, &reduced), bytes);
-    }
-    // Version 1 lacks these kinds, so a frame of an older kind is sent in their place.
-    for (kind, substitute) in [
-        (FrameKind::Stop, FrameKind::Cancel),
-        (FrameKind::Recall, FrameKind::Cancel),
-        (FrameKind::Drains, FrameKind::Cancel),
-        (FrameKind::MasterProcess, FrameKind::Cancel),
-        (FrameKind::StopTasks, FrameKind::CancelTasks),
-        (FrameKind::CancelWaiting, FrameKind::CancelTasks),
-        (FrameKind::TimeLeft, FrameKind::Started),
-        (FrameKind::PoolCapacity, FrameKind::Started),
-        (FrameKind::Pools, FrameKind::Started),
-        (FrameKind::FindData, FrameKind::ReadOutput),
-    ] {
-        let received_kind =
-            |version| decoded(&encoded_for(version, &samples(kind)[0])).map(|frame| frame.kind());
-        assert_eq!([received_kind(1), received_kind(8)], [Some(substitute), Some(kind)]);
-    }
-}
-
-#[test]
-fn vacate_and_speculate_are_replaced_for_legacy_versions() {
-    for (kind, substitute) in
-        [(FrameKind::Vacate, FrameKind::Cancel), (FrameKind::Speculate, FrameKind::Started)]
-    {
-        let received_kind =
-            |version| decoded(&encoded_for(version, &samples(kind)[0])).map(|frame| frame.kind());
-        assert_eq!([1, 8, 9].map(received_kind), [substitute, substitute, kind].map(Some));
-    }
-}
-
-#[test]
-fn legacy_offer_has_the_capabilities_of_its_version() {
-    let offered = [1, 8, 9].map(|version| {
-        let bytes = encoded_for(version, &samples(FrameKind::Offer)[0]);
-        let (head, payload) = bytes.split_first_chunk().expect("a header");
-        let header = Header::read(*head).expect("a valid header");
-        let Ok(Frame::Offer(offer)) = Frame::decode_from(version, header, payload) else {
-            panic!("expected an Offer frame");
-        };
-        [Capabilities::FEATURES, Capabilities::DIRECTORY_PATTERNS]
-            .map(|needed| offer.capabilities.contains(needed))
-    });
-    // Version 1 has neither capability, version 8 has only `FEATURES`, and version 9 has both.
-    assert_eq!(offered, [[false, false], [true, false], [true, true]]);
+/// Returns those of the earlier samples whose contents are also found in journals.
+fn stored_samples() -> impl Iterator<Item = (u16, Frame)> {
+    earlier_samples().filter(|(_, frame)| matches!(frame, Frame::Submit(_) | Frame::Outcomes(_)))
 }
 
 #[test]
@@ -246,11 +165,9 @@ fn backlog_appends_free_shapes_after_the_original_payload() {
 #[test]
 fn every_golden_file_is_used() {
     let kinds = FrameKind::ALL.iter();
-    let tagged = kinds.clone().filter(|kind| kind.has_tagged_fields());
-    let mut expected: Vec<String> = kinds.map(|kind| file_name(*kind, 1)).collect();
-    expected.extend(tagged.map(|kind| file_name(*kind, 9)));
+    let mut expected = Vec::from_iter(kinds.map(|kind| file_name(*kind, usual_schema(*kind))));
     expected.push("reserve-fields.12.hex".to_owned());
-    expected.extend(earlier_samples().map(|(schema, frame)| file_name(frame.kind(), schema)));
+    expected.extend(stored_samples().map(|(schema, frame)| file_name(frame.kind(), schema)));
     expected.extend(["bulk", "origins", "proofs", "siblings"].map(|name| format!("{name}.2.hex")));
     expected.extend(
         [
@@ -275,6 +192,9 @@ fn every_golden_file_is_used() {
 
 #[test]
 fn every_sample_round_trips() {
+    for (_, frame) in earlier_samples() {
+        assert_eq!(decoded(&encoded(&frame)), Some(frame));
+    }
     for &kind in FrameKind::ALL {
         for frame in samples(kind) {
             assert_eq!(frame.kind(), kind);

@@ -24,7 +24,7 @@ use proptest::prelude::*;
 
 use crate::counting::bytes_of;
 use crate::draw::Draw;
-use crate::golden::{decoded, encoded, encoded_for};
+use crate::golden::{decoded, encoded};
 use crate::samples::{body, digest, every_outcome, run_result, samples, template};
 
 /// Returns how many bytes decoding may allocate: a fixed multiple of the payload. The worst case is
@@ -33,14 +33,11 @@ fn allocation_limit(payload: usize) -> usize {
     64 * payload + (64 << 10)
 }
 
-/// Checks the decoding of `payload` under up to three schemas: the oldest and the two newest that
-/// `kind` has.
+/// Checks the decoding of `payload` under each schema that `kind` has.
 fn check_decoding(kind: FrameKind, payload: &[u8]) {
     let headers =
         (1..=9).map(|schema| Header::read(header_bytes(payload.len() as u32, kind as u16, schema)));
-    let mut headers: Vec<Header> = headers.flatten().collect();
-    headers.drain(1..headers.len().saturating_sub(2).max(1));
-    headers.into_iter().for_each(|header| check_decoding_with_header(header, payload));
+    headers.flatten().for_each(|header| check_decoding_with_header(header, payload));
 }
 
 /// Checks that decoding stays within its allocation allowance, and that a decoded frame
@@ -147,9 +144,7 @@ proptest! {
     #[test]
     fn a_damaged_frame_does_no_harm(seed: u64, damage in prop::collection::vec((any::<usize>(), any::<u8>()), 1..8)) {
         let frame = Draw::new(seed).frame();
-        // These three wire versions have different payload formats.
-        let version = [1, 8, 9][(seed % 3) as usize];
-        let mut payload = encoded_for(version, &frame).split_off(HEADER_BYTES);
+        let mut payload = encoded(&frame).split_off(HEADER_BYTES);
         for (place, byte) in damage {
             let length = payload.len();
             match byte % 4 {

@@ -113,7 +113,7 @@ pub fn pools() -> Pools {
 const KEY: SubmitKey = SubmitKey([7; 16]);
 
 /// Returns a submit that uses every setting of wire version 8.
-pub fn submit_with_settings() -> Submit {
+fn submit_with_settings() -> Submit {
     let software = body().inputs.first().cloned().map(Box::new);
     let template = Template {
         start_interval: Some(Span::secs(2)),

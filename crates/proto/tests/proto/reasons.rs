@@ -1,7 +1,7 @@
 //! Tests how *reasons* are sent: the notes in a status, and the lines that explain a task's state.
 //!
 //! Each reason is a `Sentence`, which is sent both as text and as a typed value. A reader that
-//! cannot decode the value falls back to the text. Peers before protocol version 10 get only text.
+//! cannot decode the value falls back to the text.
 
 use std::collections::BTreeSet;
 
@@ -12,11 +12,11 @@ use muster_proto::reason::{
 };
 use muster_proto::tagged;
 use muster_proto::wire::{
-    Answer, ExplainReply, Frame, FrameKind, Header, InspectReply, Overview, PoolNote, Pools,
-    StatusReply, WaitingQueue, WorkerPage,
+    Answer, ExplainReply, Frame, FrameKind, InspectReply, Overview, PoolNote, Pools, StatusReply,
+    WaitingQueue, WorkerPage,
 };
 
-use crate::golden::{decoded, encoded, encoded_for, file_name, golden};
+use crate::golden::{decoded, encoded, file_name, golden};
 use crate::reason_samples::{explanations, foreman, note_kinds, state_of_t7, wait_causes};
 
 #[test]
@@ -105,44 +105,19 @@ fn version_10_golden_frames_decode_to_the_same_values() {
     }
 }
 
+/// A note that arrives only as text is classified by its phrases, with the same result as for the
+/// typed value.
 #[test]
-fn old_peers_get_only_text() {
-    for (frame, version) in frames().iter().flat_map(|frame| [(frame, 8), (frame, 9)]) {
-        let bytes = encoded_for(version, frame);
-        let is_tagged = version == 9 && frame.kind().has_tagged_fields();
-        let header = Header::read(*bytes.first_chunk().expect("a header")).expect("a valid header");
-        assert_eq!(header.schema == 9, is_tagged, "{:?}", frame.kind());
-        // Skip `InspectReply` for version 8, which does not have that frame.
-        if version == 9 || frame.kind() != FrameKind::InspectReply {
-            let received = format!("{:?}", decoded(&bytes).expect("a frame"));
-            assert!(!received.contains("Typed"), "{received}");
-        }
-    }
-}
-
-/// Older clients receive only a note's text, and classify the note by matching phrases. This test
-/// checks that they reach the same classification as a client that has the typed value.
-#[test]
-fn note_text_keeps_the_phrases_that_old_peers_match() {
+fn note_text_keeps_the_phrases_that_clients_match() {
     let classify = |note: &Sentence<Note>| {
         let pools = ["gpu", "cpu"].map(|pool| note.is_about_pool("campus", pool));
         (note.is_share(), note.is_silent_link(), pools)
     };
     let relayed = notes().into_iter().map(|note| note.relayed_from(&foreman()));
-    let status = StatusReply {
-        notes: notes().into_iter().chain(relayed).collect(),
-        ..StatusReply::default()
-    };
-
-    let Some(Frame::StatusReply(received)) = decoded(&encoded_for(9, &status.clone().into()))
-    else {
-        panic!("expected a StatusReply frame");
-    };
-
-    assert_eq!(received.notes.len(), status.notes.len());
-    for (text, typed) in received.notes.iter().zip(&status.notes) {
-        assert_eq!(classify(text), classify(typed), "{text}");
-        // An older client finds a site only at the start of the text, where a foreman is named.
+    for typed in notes().into_iter().chain(relayed) {
+        let text = Sentence::<Note>::Text(typed.to_sent_text());
+        assert_eq!(classify(&text), classify(&typed), "{text}");
+        // A site is found only at the start of the text, where a foreman is named.
         let note = typed.typed().expect("a typed note");
         if let Some(origin) = &note.origin {
             assert_eq!(text.site(), Some(&*origin.site), "{text}");
@@ -150,14 +125,10 @@ fn note_text_keeps_the_phrases_that_old_peers_match() {
             assert_eq!(text.site(), typed.site(), "{text}");
         }
     }
-    let obstacles = Vec::from_iter(status.obstacles().map(ToString::to_string));
-    assert_eq!(received.pool_notes[..], obstacles[..]);
-    assert_eq!(received.obstacles().count(), obstacles.len());
-    assert!(obstacles.iter().any(|obstacle| obstacle.starts_with("the disk is full")));
 }
 
 #[test]
-fn explanation_text_keeps_the_phrases_that_old_peers_match() {
+fn explanation_text_keeps_the_phrases_that_clients_match() {
     for line in explanations() {
         let is_state = matches!(line, Explanation::State { .. });
         let typed = Sentence::from(line);

@@ -1,9 +1,8 @@
-//! Sample frames for task updates and usage accounting, and a test of how they are downgraded for
-//! older peers.
+//! Sample frames for task updates and usage accounting.
 
 use muster_proto::task::{FailureLimit, TaskChanges, Template};
 use muster_proto::usage::UsageRows;
-use muster_proto::wire::{CallingTask, Frame, FrameKind, Header, Revise, UpdateTasks, Updated};
+use muster_proto::wire::{CallingTask, Frame, FrameKind, Revise, UpdateTasks, Updated};
 use muster_proto::{AttemptNo, Epoch, MasterId, Span, TaskId, TaskKey};
 
 pub const LIMIT: FailureLimit = FailureLimit { command: 77, tolerated: 3, keeps_running: false };
@@ -45,24 +44,4 @@ pub fn of(kind: FrameKind) -> Vec<Frame> {
     ];
     frames.retain(|frame| frame.kind() == kind);
     frames
-}
-
-#[test]
-fn version_12_frames_are_replaced_for_older_peers() {
-    // (a frame added in wire version 12, the frame that an older peer receives instead)
-    for (kind, substitute) in
-        [(FrameKind::Revise, FrameKind::Recall), (FrameKind::UsageRows, FrameKind::Started)]
-    {
-        for version in 8..12 {
-            let mut bytes = Vec::new();
-            of(kind)[0].encode_for(version, &mut bytes);
-            let (header, payload) = bytes.split_first_chunk().unwrap();
-            assert_eq!(
-                Frame::decode_from(version, Header::read(*header).unwrap(), payload)
-                    .unwrap()
-                    .kind(),
-                substitute
-            );
-        }
-    }
 }

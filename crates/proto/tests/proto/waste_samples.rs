@@ -10,7 +10,7 @@ use muster_proto::wire::{
 };
 use muster_proto::{Capabilities, MasterId, Span, TaskId};
 
-use crate::golden::{decoded, encoded, encoded_for, golden};
+use crate::golden::{decoded, encoded, golden};
 use crate::samples::{attempt_no, run_result};
 
 #[test]
@@ -32,36 +32,6 @@ fn host_and_job_frames_match_golden_files() {
         let name = format!("{:03}-{:?}-jobs.10.hex", frame.kind() as u16, frame.kind());
         golden(&name, &[encoded(&frame)], "a released payload is frozen");
         assert_eq!(decoded(&encoded(&frame)), Some(frame));
-    }
-}
-
-#[test]
-fn outlasts_jobs_becomes_time_limit_for_version_9() {
-    let failure = Failure::OutlastsJobs(job_end(JobEndCause::TimeLimit));
-    let sent = encoded_for(9, &outcomes([OutcomeKind::GivenUp(failure)]));
-    let expected = outcomes([OutcomeKind::GivenUp(Failure::TimeLimit)]);
-    assert_eq!(decoded(&sent), Some(expected));
-}
-
-#[test]
-fn peers_before_version_13_never_get_the_cause_disk() {
-    let end = job_end(JobEndCause::Disk);
-    let Some(Frame::JobEnded(ended)) = job_ends().pop() else { panic!("no sample") };
-    let pools = |ended| Frame::from(Pools { ended, ..Pools::default() });
-    let no_op = muster_proto::wire::Started { master: ended.master, attempts: Vec::new() };
-    let cases = [
-        (
-            outcomes([OutcomeKind::GivenUp(Failure::OutlastsJobs(end))]),
-            outcomes([OutcomeKind::GivenUp(Failure::LostTooOften)]),
-        ),
-        (JobEnded { end, ..ended }.into(), no_op.into()),
-        (pools(vec![EndedPoolJob { job: "p-3".to_owned(), cause: end.cause }]), pools(Vec::new())),
-    ];
-    for (frame, expected) in cases {
-        for version in 9..=12 {
-            assert_eq!(decoded(&encoded_for(version, &frame)).as_ref(), Some(&expected));
-        }
-        assert_eq!(decoded(&encoded_for(13, &frame)), Some(frame));
     }
 }
 

@@ -12,10 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::catalog::{
-    CommandReply, Filter, Freshness, KeyKind, Pattern, Query, Refusal, RequestError, Response,
-    Value,
+    Filter, Freshness, KeyKind, Pattern, Query, RequestError, Response, Value,
 };
-use muster_proto::legacy::LAST_VERSION;
 use muster_proto::wire::{
     Addresses, CatalogCancel, CatalogOperation, CatalogRequest, CloseCode, Frame,
 };
@@ -134,8 +132,6 @@ pub(super) struct ClientConnection {
     leader_timeout: Duration,
     connection_info: Arc<ConnectionInfo>,
     last_error: String,
-    /// The wire version of the connection.
-    wire_version: u16,
 }
 
 struct SentRequest {
@@ -183,7 +179,6 @@ impl ClientConnection {
             dial_timeout: DIAL_TIMEOUT_MIN,
             leader_timeout: DIAL_TIMEOUT_MIN,
             connection_info: info,
-            wire_version: 0,
             last_error: "no replica was tried yet".to_owned(),
         }
     }
@@ -319,7 +314,6 @@ impl ClientConnection {
         mut send_stream: SendStream,
         mut frames: FrameReader,
     ) -> ConnectionClosed {
-        self.wire_version = frames.version();
         let round_trip = to_span(link.statistics().rtt);
         self.connection_info.round_trip.send_replace(round_trip);
         let mut write_buffer = Vec::new();
@@ -440,13 +434,6 @@ impl ClientConnection {
     /// Encodes a request into `write_buffer`, and records the request as sent.
     fn send_request(&mut self, request: PendingRequest, write_buffer: &mut Vec<u8>) {
         let PendingRequest { operation, deadline, reply } = request;
-        if self.wire_version <= LAST_VERSION && needs_upgrade(&operation) {
-            // The replica uses the old wire version 8 (`LAST_VERSION`), and would close the
-            // connection on receiving this operation. Refuse the operation locally instead.
-            let refused = CommandReply::Refused(Refusal::NeedsUpgrade);
-            reply.send(Ok(Response::Applied(refused))).ok();
-            return;
-        }
         let request = self.next_request;
         self.next_request += 1;
         let deadline = deadline + latency_allowance(&self.connection_info);
@@ -559,17 +546,6 @@ pub(super) async fn identity_at(address: &str, credentials: &Credentials) -> Res
         }
     }
     Err(last_error)
-}
-
-/// Returns whether `operation` is too new for replicas that use wire version 8.
-fn needs_upgrade(operation: &CatalogOperation) -> bool {
-    if let CatalogOperation::Query(Query::Get(key), _) = operation {
-        return matches!(key.kind, KeyKind::Claim | KeyKind::Primary);
-    }
-    if let CatalogOperation::Query(Query::List { filter, .. }, _) = operation {
-        return filter.kind == KeyKind::Primary;
-    }
-    matches!(operation, CatalogOperation::Command(_, command) if command.version() > 1)
 }
 
 /// Returns the extra time that each attempt gets for network latency: one and a half round trips.

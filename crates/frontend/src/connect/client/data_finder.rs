@@ -7,9 +7,7 @@ use std::io;
 
 use muster_describe::site_storage::SiteStorage;
 use muster_proto::task::{DataPlace, FileRef, SiteDestination};
-use muster_proto::wire::{
-    DataUnavailable, FindData, Frame, StorageCheck, TENTH_VERSION, WriteData, WriteFailure,
-};
+use muster_proto::wire::{DataUnavailable, FindData, Frame, StorageCheck, WriteData, WriteFailure};
 use muster_proto::{MasterId, Peer, RelPath};
 use tokio::sync::{mpsc, oneshot};
 
@@ -66,8 +64,7 @@ impl super::Client {
         for SiteDestination { place, .. } in destinations {
             let mut writable = self.writable_storage.lock().await;
             let storage = format!("{}:{}", place.site, place.storage());
-            // Skip the check for an older master, where the submit itself fails later.
-            if writable.contains(&storage) || self.identity.version() < TENTH_VERSION {
+            if writable.contains(&storage) {
                 continue;
             }
             if let Err(failure) = self.check_storage(place, StorageCheck::Access).await? {
@@ -87,9 +84,6 @@ impl super::Client {
         place: &DataPlace,
         check: StorageCheck,
     ) -> Result<Result<(), WriteFailure>, ClientError> {
-        if self.identity.version() < TENTH_VERSION {
-            return Ok(Err(WriteFailure::NotWritable));
-        }
         let request_id = RandomState::new().hash_one(0);
         let frame = WriteData {
             ask: request_id,

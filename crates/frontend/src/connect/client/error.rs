@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_proto::wire::SubmitRefusal;
-use muster_proto::{Capabilities, Digest, Peer, TaskId};
+use muster_proto::{Digest, Peer, TaskId};
 use muster_transport::endpoint::{CloseReason, DialError};
 use muster_transport::route;
 
@@ -59,15 +59,6 @@ pub enum ClientError {
     /// Master and client share no version of the protocol.
     #[error("the master at {address} has an incompatible release: {mismatch}")]
     Version { address: SocketAddr, mismatch: String },
-    /// The master is too old to support features that the tasks need.
-    #[error(
-        "the master at {address} runs an earlier release, which cannot run tasks with {missing}: upgrade it"
-    )]
-    EarlierRelease {
-        address: SocketAddr,
-        /// The capabilities that the master lacks.
-        missing: Capabilities,
-    },
     /// The master refused the tasks.
     #[error("the master refused the tasks: {0}")]
     SubmitRefused(SubmitRefusal),
@@ -124,7 +115,7 @@ impl Diagnostic for ClientError {
             ClientError::NotValidToday { .. } => "MU0315",
             ClientError::OtherProject { .. } => "MU0316",
             ClientError::NotAllowed(_) => "MU0317",
-            ClientError::Version { .. } | ClientError::EarlierRelease { .. } => "MU0303",
+            ClientError::Version { .. } => "MU0303",
             ClientError::NotWritable { .. } => "MU0321",
             ClientError::SubmitRefused(_) => "MU0304",
             ClientError::TasksLost { .. } => "MU0319",
@@ -143,9 +134,7 @@ impl Diagnostic for ClientError {
             | ClientError::Refused { .. }
             | ClientError::NotValidToday { .. }
             | ClientError::OtherProject { .. } => ExitCode::Unreachable,
-            ClientError::Version { .. } | ClientError::EarlierRelease { .. } => {
-                ExitCode::VersionMismatch
-            }
+            ClientError::Version { .. } => ExitCode::VersionMismatch,
             ClientError::SubmitRefused(_)
             | ClientError::NotWritable { .. }
             | ClientError::TasksLost { .. }

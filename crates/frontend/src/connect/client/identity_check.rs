@@ -9,10 +9,10 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use muster_proto::limits::{TAKE_OVER_EPOCHS, TASK_NUMBER_MAX};
+use muster_proto::limits::TASK_NUMBER_MAX;
 use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::wire::StatusReply;
-use muster_proto::{Epoch, Incarnation, TaskId};
+use muster_proto::{Epoch, TaskId};
 
 use super::{ClientError, TaskRange};
 
@@ -26,11 +26,6 @@ struct CheckState {
     numbering: Option<Numbering>,
     /// The highest task number that the client has used. A task with this number need not exist.
     highest_used: TaskId,
-    /// The wire version of the last connection.
-    version: u16,
-    /// The master's epoch. Set only for an older master (wire version 8 or earlier), which has no
-    /// incarnations.
-    older_master_epoch: Option<u32>,
 }
 
 impl IdentityCheck {
@@ -62,41 +57,10 @@ impl IdentityCheck {
         self.lock().numbering.as_ref().map(read)
     }
 
-    /// Records the wire version of a new connection.
-    pub fn set_version(&self, version: u16) {
-        self.lock().version = version;
-    }
-
-    /// Returns the wire version of the last connection.
-    pub fn version(&self) -> u16 {
-        self.lock().version
-    }
-
     /// Adopts the numbering that a master has sent. Fails if the numbering lacks a task that the
     /// client relies on.
     pub fn accept(&self, new: &Numbering) -> Result<(), ClientError> {
-        let mut state = self.lock();
-        state.replace(new.clone())?;
-        state.older_master_epoch = None;
-        Ok(())
-    }
-
-    /// Like `accept`, but for an older master without incarnations. Derives the numbering from that
-    /// master's first status reply.
-    pub fn accept_older_master(&self, status: &StatusReply) -> Result<(), ClientError> {
-        let mut state = self.lock();
-        // After a standby takes over, it may reuse task numbers, so treat the client's tasks as
-        // lost. A take-over raises the epoch by `TAKE_OVER_EPOCHS`. Test for only half of that,
-        // because the standby may have started from a slightly older epoch.
-        let is_take_over = |known_epoch| status.epoch.abs_diff(known_epoch) >= TAKE_OVER_EPOCHS / 2;
-        if state.older_master_epoch.is_some_and(is_take_over)
-            && let Some(TaskIdentity { task, .. }) = state.last_identity()
-        {
-            return Err(ClientError::TasksLost { task });
-        }
-        state.replace(Numbering::consecutive(status.master, status.tasks.submitted))?;
-        state.older_master_epoch = Some(status.epoch);
-        Ok(())
+        self.lock().replace(new.clone())
     }
 
     /// Records the task count in a later status of a master without incarnations, and returns that
@@ -115,13 +79,7 @@ impl IdentityCheck {
 
 impl CheckState {
     fn replace(&mut self, new: Numbering) -> Result<(), ClientError> {
-        // A master with wire version 1 reports no id, so its tasks have incarnation 0. Assume that
-        // the master that now answers is the same one, upgraded.
-        let fill_in_incarnation = |last: TaskIdentity| match last.incarnation {
-            Incarnation(0) => TaskIdentity { incarnation: new.master.into(), ..last },
-            Incarnation(_) => last,
-        };
-        let last = self.last_identity().map(fill_in_incarnation);
+        let last = self.last_identity();
         if let Some(TaskIdentity { task, .. }) = last.filter(|last| !new.contains(*last)) {
             return Err(ClientError::TasksLost { task });
         }
@@ -138,7 +96,7 @@ impl CheckState {
 
 #[cfg(test)]
 mod tests {
-    use muster_proto::MasterId;
+    use muster_proto::{Incarnation, MasterId};
 
     use super::*;
 
@@ -156,11 +114,10 @@ mod tests {
         let check = IdentityCheck::default();
         check.accept(&numbering_after_restart(10, 3)).unwrap();
         check.record_issued_task(TaskId(5));
-        // The client's task 5 is from incarnation 10. The first three masters have a different task
+        // The client's task 5 is from incarnation 10. The first two masters have a different task
         // 5, or none.
         assert!(check.accept(&numbering_after_restart(20, 9)).is_err());
         assert!(check.accept(&numbering_after_restart(10, 4)).is_err());
-        assert!(check.accept_older_master(&status(1, 3, 9)).is_err());
         assert!(check.accept(&numbering_after_restart(10, 5)).is_ok());
     }
 
@@ -173,38 +130,5 @@ mod tests {
         assert!(check.accept(&numbering_after_restart(20, 4)).is_ok());
         // A master with another id does not have those three tasks.
         assert!(check.accept(&Numbering::consecutive(MasterId(2), 9)).is_err());
-    }
-
-    /// The status of a master without incarnations.
-    fn status(master: u64, epoch: u32, submitted: u64) -> StatusReply {
-        let mut status = StatusReply { epoch, ..StatusReply::default() };
-        status.master = MasterId(master);
-        status.tasks.submitted = submitted;
-        status
-    }
-
-    #[test]
-    fn older_master_passes_after_restart_or_upgrade() {
-        // Id 0 stands for a master that is too old to report its id.
-        for reported_id in [0, 1] {
-            let check = IdentityCheck::default();
-            check.accept_older_master(&status(reported_id, 1, 0)).unwrap();
-            check.record_issued_task(TaskId(3));
-            assert!(check.accept_older_master(&status(reported_id, 2, 7)).is_ok());
-            // After an upgrade, the master passes only if it still has task 3.
-            assert!(check.accept(&Numbering::consecutive(MasterId(1), 2)).is_err());
-            assert!(check.accept(&numbering_after_restart(10, 9)).is_ok());
-        }
-    }
-
-    #[test]
-    fn older_master_fails_after_new_project_restore_or_take_over() {
-        let check = IdentityCheck::default();
-        check.accept_older_master(&status(1, 5, 0)).unwrap();
-        check.record_issued_task(TaskId(3));
-        // Another master id, too few tasks, and a jump in the epoch, in that order.
-        for new_status in [status(2, 1, 9), status(1, 6, 2), status(1, 1_002, 9)] {
-            assert!(check.accept_older_master(&new_status).is_err(), "{new_status:?}");
-        }
     }
 }

@@ -9,13 +9,12 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use muster_describe::parallel_files;
 use muster_proto::Digest;
 use muster_proto::limits::SMALL_FILE_BYTES_MAX;
 use muster_proto::task::FileRef;
-use muster_proto::wire::RESUME_VERSION;
 use muster_proto::wire::bulk::BulkRequest;
 use muster_store::Stamp;
 use muster_transfer::carrier::{Sink, Source, Streams};
@@ -39,17 +38,9 @@ pub(super) struct Uploads {
     pub sent_bytes: Arc<AtomicU64>,
     /// The offset at which an upload was last resumed. A change shows that retries make progress.
     pub resumed_at: AtomicU64,
-    can_resume: AtomicBool,
     /// Allows only one offered file at a time. The sender of an offered file reads every range
     /// request on the connection, so two senders would take each other's requests.
     offer_lock: tokio::sync::Mutex<()>,
-}
-
-impl Uploads {
-    /// Enables resuming if the master's wire version supports it.
-    pub(super) fn set_version(&self, version: u16) {
-        self.can_resume.store(version >= RESUME_VERSION, Ordering::Relaxed);
-    }
 }
 
 /// Uploads the files that the master lacks. Small files share a stream. Each large file gets its
@@ -249,9 +240,6 @@ async fn resume_upload(
     file: &OutgoingFile,
     uploads: &Uploads,
 ) -> Result<bool, TransferFailure> {
-    if !uploads.can_resume.load(Ordering::Relaxed) {
-        return Ok(false);
-    }
     let _offer_guard = uploads.offer_lock.lock().await;
     let (_, mut answer) = send_request(link, &BulkRequest::Resume(file.file_ref())).await?;
     // The master replies with the length of its partial file, as 8 bytes. It hashes that file

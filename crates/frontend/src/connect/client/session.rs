@@ -8,7 +8,6 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use muster_proto::legacy::{FIRST_VERSION, LAST_VERSION};
 use muster_proto::limits::OUTCOMES_OUT_MAX;
 use muster_proto::reason::{Explanation, Sentence};
 use muster_proto::task::FileRef;
@@ -16,10 +15,9 @@ use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{
     Answer, CloseCode, DataUnavailable, Delivered, Demand, DescribeQueue, DrainWindow,
     ExplainSubject, ForgetSite, FoundData, Frame, InspectReply, KeyedTasks, Outcomes, OutputChunk,
-    OutputUnavailable, Pools, QueueInfo, RESERVES_VERSION, ReadOutputReply, StateRange, Status,
-    StatusReply, SubmitRecord, SubmitRefusal, Submitted, TENTH_VERSION, VERSIONS, WithdrawReserves,
+    OutputUnavailable, Pools, QueueInfo, ReadOutputReply, StateRange, StatusReply, SubmitRecord,
+    SubmitRefusal, Submitted, Updated, WithdrawReserves,
 };
-use muster_proto::wire::{UPDATES_VERSION, Updated};
 use muster_proto::{Role, TaskId};
 use muster_transport::outbox::EXIT_STALL_TIMEOUT;
 use quinn::SendStream;
@@ -98,8 +96,6 @@ pub(super) struct Session {
     /// Checks after a reconnect that this client's task numbers still refer to the same tasks.
     identity: IdentityCheck,
     files: Arc<FileTransfers>,
-    /// The wire version of the current connection.
-    version: u16,
     /// Encoded requests that await a reply, oldest first. They are resent after a reconnect.
     unanswered: VecDeque<(Vec<u8>, ReplySender)>,
     subscription: Option<Subscription>,
@@ -142,7 +138,6 @@ impl Session {
             failure,
             identity,
             files,
-            version: VERSIONS.0,
             unanswered: VecDeque::new(),
             subscription: None,
             delivered: TaskSet::default(),
@@ -170,9 +165,6 @@ impl Session {
         loop {
             let connection = connect(&self.options, &files.address, first_attempt).await?;
             let Connection { address, link, sending, frames } = connection;
-            self.version = frames.version();
-            self.identity.set_version(self.version);
-            self.files.uploads.set_version(self.version);
             has_moved |= address != self.options.address;
             files.address.set(address, &link.peer().name);
             if let Some(connected) = connected.take() {
@@ -223,19 +215,14 @@ impl Session {
         mut frames: FrameReader,
     ) -> Result<ConnectionEnd, ClientError> {
         let mut bytes = Vec::new();
-        // First ask which task numbers the master has issued. An older master reveals them only in
-        // its status.
+        // First ask which task numbers the master has issued.
         let mut awaits_numbering = self.reports_numbering();
         if awaits_numbering {
             Frame::from(DescribeQueue {}).encode(&mut bytes);
         }
-        let mut awaits_status = self.options.role == Role::Master && !awaits_numbering;
-        if awaits_status {
-            Frame::from(Status {}).encode(&mut bytes);
-        }
         // A master that was restored from a backup may have given this client's task numbers to
         // other tasks. Hold back requests until `self.identity` has ruled that out from the reply.
-        let mut is_sending_paused = awaits_status || awaits_numbering && self.identity.is_needed();
+        let mut is_sending_paused = awaits_numbering && self.identity.is_needed();
         if !is_sending_paused {
             self.resend_requests(&mut bytes);
         }
@@ -268,11 +255,6 @@ impl Session {
                             self.resend_requests(&mut bytes);
                         }
                     }
-                    Ok(Frame::StatusReply(status)) if awaits_status => {
-                        self.identity.accept_older_master(&status)?;
-                        (awaits_status, is_sending_paused) = (false, false);
-                        self.resend_requests(&mut bytes);
-                    }
                     Ok(frame) => if self.handle_frame(frame, &mut bytes).is_err() {
                         link.close(CloseCode::Protocol);
                         return Ok(ConnectionEnd::Lost(CloseReason::Closed(CloseCode::Protocol)));
@@ -289,23 +271,21 @@ impl Session {
         }
     }
 
-    /// Whether the peer is a master that reports its task numbers and states. `LAST_VERSION` is the
-    /// last legacy wire version, not the current one.
+    /// Whether the peer is a master. A foreman does not report task numbers and states.
     fn reports_numbering(&self) -> bool {
-        self.options.role == Role::Master && self.version > LAST_VERSION
+        self.options.role == Role::Master
     }
 
     /// Encodes the subscription and all unanswered requests into `bytes`, for a new connection.
     fn resend_requests(&self, bytes: &mut Vec<u8>) {
         if self.options.role == Role::Master
-            && self.version >= UPDATES_VERSION
             // If this client itself runs inside a Muster task, tell the master which one.
             && let Some(caller) = super::submits::calling_task()
         {
             Frame::from(caller).encode(bytes);
         }
         if let Some(watch) = &self.subscription {
-            watch.frame.encode_for(self.version, bytes);
+            watch.frame.encode(bytes);
         }
         for (frame, _) in &self.unanswered {
             bytes.extend_from_slice(frame);
@@ -314,27 +294,6 @@ impl Session {
 
     fn start_request(&mut self, request: SessionRequest, bytes: &mut Vec<u8>) {
         match request {
-            // Answer requests locally if the master is too old to understand them.
-            SessionRequest::Frame(Frame::RetryTasks(_), ReplySender::Retried(sender))
-                if self.version == FIRST_VERSION =>
-            {
-                sender.send(None).ok();
-            }
-            SessionRequest::Frame(Frame::Drains(_), ReplySender::Drained(sender))
-                if self.version == FIRST_VERSION =>
-            {
-                sender.send(None).ok();
-            }
-            SessionRequest::Frame(Frame::PoolCapacity(_), ReplySender::Demand(sender))
-                if self.version == FIRST_VERSION =>
-            {
-                sender.send(None).ok();
-            }
-            SessionRequest::Frame(Frame::FindData(_), ReplySender::Data(_, sender))
-                if self.version == FIRST_VERSION =>
-            {
-                sender.send(Err(DataUnavailable::NoSite)).ok();
-            }
             SessionRequest::Frame(_, ReplySender::Queue(sender)) if !self.reports_numbering() => {
                 sender.send(None).ok();
             }
@@ -344,24 +303,16 @@ impl Session {
             SessionRequest::Frame(_, ReplySender::Submit(sender)) if !self.reports_numbering() => {
                 sender.send(None).ok();
             }
-            SessionRequest::Frame(_, ReplySender::Inspected(_, sender))
-                if self.version <= LAST_VERSION =>
-            {
-                sender.send(Answer::Unavailable).ok();
-            }
             SessionRequest::Frame(frame, reply) => {
                 let start = bytes.len();
-                frame.encode_for(self.version, bytes);
+                frame.encode(bytes);
                 self.unanswered.push_back((bytes[start..].to_vec(), reply));
             }
             SessionRequest::Watch(frame, sender) => {
-                frame.encode_for(self.version, bytes);
+                frame.encode(bytes);
                 self.subscription = Some(Subscription { frame, sender, seen: TaskSet::default() });
             }
-            SessionRequest::Pools(_) if self.version == FIRST_VERSION => {}
-            SessionRequest::ForgetSite(_) if self.version < TENTH_VERSION => {}
             SessionRequest::ForgetSite(frame) => Frame::from(frame).encode(bytes),
-            SessionRequest::WithdrawReserves if self.version < RESERVES_VERSION => {}
             SessionRequest::WithdrawReserves => Frame::from(WithdrawReserves {}).encode(bytes),
             SessionRequest::Pools(pools) => Frame::from(pools).encode(bytes),
             SessionRequest::Delivered(delivered) => {

@@ -7,15 +7,13 @@ use std::sync::Arc;
 use muster_describe::in_place::umask;
 use muster_describe::task_options::identity_of;
 use muster_history::digest::hash_prefix;
-use muster_proto::legacy::{LAST_VERSION, capabilities_of};
 use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX};
 use muster_proto::submit::{Rows, SubmitKey};
 use muster_proto::task::{TaskBody, Template};
 use muster_proto::wire::{
-    CallingTask, KEYS_VERSION, QuerySubmit, ReleaseKeys, Submit, SubmitRecord, TaskGroup,
-    UPDATES_VERSION, UpdateTasks, Updated,
+    CallingTask, QuerySubmit, ReleaseKeys, Submit, SubmitRecord, TaskGroup, UpdateTasks, Updated,
 };
-use muster_proto::{Capabilities, MasterId, TaskId, TaskKey};
+use muster_proto::{MasterId, TaskId, TaskKey};
 
 use super::session::ReplySender;
 use super::{Client, ClientError, TaskRange};
@@ -72,7 +70,6 @@ impl Client {
         template: &Template,
         tasks: NewTasks,
     ) -> Result<Vec<TaskRange>, ClientError> {
-        self.check_capabilities(template, &tasks.bodies)?;
         for body in &tasks.bodies {
             self.check_destinations(&body.destinations).await?;
         }
@@ -125,12 +122,12 @@ impl Client {
     /// Returns whether the master supports idempotency keys for tasks, several templates per
     /// submit, and retries with changed options.
     pub fn supports_task_keys(&self) -> bool {
-        self.identity.version() >= KEYS_VERSION
+        true
     }
 
     /// Returns whether the master supports task updates, failure limits and usage accounting.
     pub fn supports_updates(&self) -> bool {
-        self.identity.version() >= UPDATES_VERSION
+        true
     }
 
     /// Changes, holds or releases unfinished tasks. Returns `None` if the master is too old to
@@ -154,8 +151,7 @@ impl Client {
 
     /// Returns whether the master can overlay an input directory with the outputs of earlier steps.
     pub fn supports_overlays(&self) -> bool {
-        muster_proto::legacy::capabilities_of(self.identity.version())
-            .contains(muster_proto::Capabilities::OVERLAYS)
+        true
     }
 
     /// Returns a copy of `template` with this client's submit key.
@@ -174,7 +170,7 @@ impl Client {
     /// Returns whether the master stores submits and output directories, which older masters do
     /// not.
     pub fn stores_submits(&self) -> bool {
-        self.identity.version() > LAST_VERSION
+        true
     }
 
     /// Returns the user's submit with this key, including all of its tasks that the master knows.
@@ -212,31 +208,6 @@ impl Client {
             record.runs.extend(runs);
         }
         Ok(Some(record))
-    }
-
-    /// Returns an error if the tasks need capabilities that an older master lacks.
-    fn check_capabilities(
-        &self,
-        template: &Template,
-        tasks: &[TaskBody],
-    ) -> Result<(), ClientError> {
-        if self.identity.version() >= muster_proto::wire::TENTH_VERSION {
-            return Ok(());
-        }
-        // Let two capabilities pass even if the master lacks them. Directory patterns are up to the
-        // worker, which fails the task if it cannot match them. Without `SNAPSHOTS`, checkpoints
-        // still work as they did in the master's release.
-        let supported = capabilities_of(self.identity.version())
-            | Capabilities::DIRECTORY_PATTERNS
-            | Capabilities::SNAPSHOTS;
-        let needs = tasks.iter().map(TaskBody::needs).chain([template.needs()]);
-        // A weight is a size in bytes. Older masters cannot handle very large tasks.
-        let weight_max = tasks.iter().map(TaskBody::weight).max().unwrap_or(0);
-        let needs = needs.chain([Capabilities::of_weight(template.weight() + weight_max)]);
-        match needs.collect::<Capabilities>().without(supported) {
-            Capabilities::NONE => Ok(()),
-            missing => Err(ClientError::EarlierRelease { address: self.address, missing }),
-        }
     }
 
     async fn submit_frame(&self, frame: Submit) -> Result<Vec<TaskRange>, ClientError> {
