@@ -34,8 +34,7 @@ impl ParentLink for ClientLink {
         let mut children = client.status().await?.links;
         // Keep only the links to workers and foremen.
         children.retain(|link| link.is_below);
-        // Assume no demand if the master is too old to report it.
-        let demand = client.demand(spare_capacity).await?.unwrap_or_default();
+        let demand = client.demand(spare_capacity).await?;
         self.0 = Some(client);
         Ok(SiteAnswer {
             demand,

@@ -7,9 +7,7 @@
 //! The `meter_*` calls record core time for usage accounting.
 
 use muster_proto::machine::{Input, Output, Relation, StoreEvent};
-use muster_proto::wire::{
-    CloseCode, DataWritten, Demand, ExplainSubject, Frame, Pools, WriteFailure,
-};
+use muster_proto::wire::{CloseCode, Demand, ExplainSubject, Frame, Pools};
 use muster_proto::{LinkId, Time};
 use muster_sched::ActivityTable;
 
@@ -182,15 +180,7 @@ impl Foreman {
                 self.data_requests.find_data(links, journal, policy, link, find, out)
             }
             Frame::ReadOutput(read) => self.read_output(link, read, out),
-            Frame::ReadOutputReply(reply) => {
-                // This frame normally answers `ReadOutput`. But a foreman of an older release,
-                // which cannot write files, also sends it in reply to a write request. So fail any
-                // pending write that has this request number (`ask`).
-                let ask = reply.ask;
-                let result = Err(WriteFailure::NotWritable);
-                self.writes.answer(cache, Some(link), DataWritten { ask, result }, out);
-                self.queries.forward_output(link, reply, out)
-            }
+            Frame::ReadOutputReply(reply) => self.queries.forward_output(link, reply, out),
             Frame::WriteData(frame) => {
                 if let Some(number) =
                     self.writes.accept(links, journal.spool(), policy, link, frame, out)

@@ -78,8 +78,6 @@ pub struct RunPolicy {
     pub is_recorded: bool,
     /// The `--output-dir` of `muster wait`, which overrides the directories given at submission.
     pub output_dir: Option<PathBuf>,
-    /// Whether to collect the results of other users' tasks too.
-    pub collects_all_users: bool,
     /// Whether the command lists successful tasks as well as failed tasks, and so needs their
     /// command lines from the master.
     pub lists_successes: bool,
@@ -121,7 +119,6 @@ impl Default for RunPolicy {
             is_windowed: false,
             is_recorded: true,
             output_dir: None,
-            collects_all_users: false,
             lists_successes: false,
             has_own_sender: false,
             acknowledges_late: false,
@@ -149,8 +146,6 @@ pub struct Run<'a> {
     ended_count: u64,
     /// The tasks whose results another command has collected.
     pub collected_elsewhere: TaskSet,
-    /// Other users' tasks, whose results were left at the master.
-    pub other_users_tasks: TaskSet,
 }
 
 /// An event from `Run::next`, to be passed to `Run::handle`.
@@ -226,7 +221,6 @@ impl<'a> Run<'a> {
             window: None,
             ended_count: 0,
             collected_elsewhere: TaskSet::default(),
-            other_users_tasks: TaskSet::default(),
         })
     }
 
@@ -442,7 +436,7 @@ impl<'a> Run<'a> {
         ended: WatchedOutcomes,
         observer: &mut dyn RunObserver,
     ) -> Result<(), CommandError> {
-        let WatchedOutcomes { mut outcomes, taken } = ended;
+        let WatchedOutcomes { outcomes, taken } = ended;
         for task in taken.ranges().flat_map(tasks_of) {
             self.collected_elsewhere.insert(task);
             self.ended_count += 1;
@@ -452,12 +446,6 @@ impl<'a> Run<'a> {
         }
         let count = outcomes.len();
         self.ended_count += count as u64;
-        if self.submitter.is_none() && !self.delivery.policy.collects_all_users {
-            let tasks = Vec::from_iter(outcomes.iter().map(|outcome| outcome.task));
-            self.other_users_tasks
-                .extend(self.client.find_unfiltered_tasks_of_others(&tasks).await?.ranges());
-            outcomes.retain(|outcome| !self.other_users_tasks.contains(outcome.task));
-        }
         let deliver = async {
             let routes = self.delivery.route(&outcomes, self.submitter.as_ref()).await?;
             Box::pin(self.delivery.deliver(&outcomes, &routes, observer)).await

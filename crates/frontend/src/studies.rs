@@ -64,7 +64,6 @@ pub async fn join_master(client: &Client, study: &mut Study) -> Result<(), Comma
     let mut master = MasterTasks::new(&client.known_numbering(), &index, &study.runs);
     drop(index);
     master.states = client.task_states(&master.tasks()).await?;
-    master.reports_delivery = client.stores_submits();
     study.join(&master)
 }
 

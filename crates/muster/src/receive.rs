@@ -60,7 +60,6 @@ impl<'a> Waiter<'a> {
         let streams_dir = scratch.iter().map(Scratch::path).collect();
         let policy = RunPolicy {
             output_dir: args.output_dir.clone(),
-            collects_all_users: people == Some(People::Everyone),
             lists_successes: args.json,
             ..RunPolicy::default()
         };
@@ -209,10 +208,6 @@ impl<'a> Waiter<'a> {
                 run.wait_for(&all.add_new_tasks().await?).await?;
             }
             if run.is_complete() {
-                selection::note_left_results(
-                    self.client,
-                    &std::mem::take(&mut run.other_users_tasks),
-                );
                 return Ok(());
             }
         }

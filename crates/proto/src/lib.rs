@@ -73,7 +73,7 @@
 //! - Why a task waits: the type is in `reason/wait.rs`, and the message in `text/wait_text.rs`.
 //! - Notes, warnings and lines of `muster explain`: `reason.rs` says how to add one. The messages
 //!   are in `text/note_text.rs` and `text/explanation_text.rs`. Keep the phrases listed in
-//!   `legacy/sentences.rs`, because earlier releases recognise messages by them.
+//!   `reason/phrases.rs`, because clients recognise plain-text messages by them.
 //! - The data of `muster status`: `StatusReply` in `wire/status.rs`.
 //! - The lines of the event log: `logs/event.rs` and `logs/task_record.rs`.
 //! - Files and limits in a result: `outcome/files.rs` and `outcome/lower_limit.rs`, encoded by

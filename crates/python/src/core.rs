@@ -209,12 +209,7 @@ impl Core {
         settings: Vec<crate::options::Setting<'_>>,
     ) -> PyResult<u64> {
         let request = Box::new(crate::options::collect_update(&settings)?);
-        let count = self.request(py, |reply| QueueRequest::Update(numbers, request, reply))?;
-        count.ok_or_else(|| {
-            crate::errors::value_error(
-                "the master runs an earlier release, which cannot update tasks".to_owned(),
-            )
-        })
+        self.request(py, |reply| QueueRequest::Update(numbers, request, reply))
     }
 
     /// Cancels tasks; returns how many had no outcome. Their outcomes say that they were cancelled.

@@ -123,8 +123,6 @@ async fn send(client: &Client, tasks: BTreeSet<TaskId>, request: UpdateTasks) ->
     for ranges in to_ranges(tasks).chunks(RANGES_MAX) {
         let updated =
             client.update(UpdateTasks { ranges: ranges.to_vec(), ..request.clone() }).await?;
-        let updated =
-            updated.context("the master runs an earlier release, which cannot change jobs")?;
         ensure!(updated.selected > 0, "the job has finished, or belongs to someone else");
         for site in &updated.unreached {
             eprintln!("scontrol: warning: {}", Updated::describe_unreached(site));

@@ -122,7 +122,6 @@ impl Ensemble {
     }
 
     /// Reads the predecessors' declared outputs from this computer's records.
-    /// `supports_overlays` says whether the master can merge their outputs into input directories.
     ///
     /// # Errors
     /// Fails if a record cannot be read.
@@ -130,7 +129,6 @@ impl Ensemble {
         &mut self,
         numbering: &Numbering,
         records: &mut RecordedTasks,
-        supports_overlays: bool,
     ) -> Result<(), CommandError> {
         let mut passed = PassedFiles {
             current_dir: env::current_dir().unwrap_or_default(),
@@ -163,7 +161,6 @@ impl Ensemble {
         }
         self.steps =
             StepGraph::read(numbering, records, &self.predecessors(), &passed.current_dir)?;
-        self.steps.supports_overlays = supports_overlays;
         let steps = self.earlier_steps().clone();
         self.directory.iter_mut().for_each(|directory| directory.include_results_of(&steps));
         if self.steps.has_pending_directory()

@@ -36,8 +36,6 @@ pub(super) struct StepGraph {
     has_pending_outputs: bool,
     /// Whether a task with `--output .` has pending outputs.
     has_pending_directory: bool,
-    /// Whether the master's release supports overlays.
-    pub supports_overlays: bool,
 }
 
 #[derive(Debug)]
@@ -220,11 +218,8 @@ impl Ensemble {
         if overlays.len().max(named_outputs.len()) + predecessor_files.len() >= PREDECESSORS_MAX {
             return Err(EnsembleError::ManyPassedFiles);
         }
-        if needs_overlays && self.steps.supports_overlays {
-            return Ok(overlays);
-        }
         if needs_overlays {
-            self.file_finder.warn("the master runs an earlier release, so the local files are sent as they are now, without the outputs of earlier steps; wait for those steps first, or upgrade the master".to_owned());
+            return Ok(overlays);
         }
         for dependency in self.dependencies_of(row.number).chain(predecessor_files.iter().cloned())
         {

@@ -166,9 +166,7 @@ impl Engine<'_> {
         let waiting = remote.filter(|(number, _)| self.schedule.is_waiting(*number));
         let new_count = waiting.count().saturating_sub(adopted.len());
         client.check_room(QueueSize::of(new_count as u64, 0)).await?;
-        // Intermediate files can stay at sites only if the master reports which outputs it has
-        // recomputed. Older masters do not, and `stores_submits` serves as the version check.
-        self.site_files.is_supported = client.stores_submits();
+        self.site_files.is_supported = true;
         Ok(adopted)
     }
 

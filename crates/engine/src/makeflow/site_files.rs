@@ -32,7 +32,7 @@ use crate::jobs::JobEnd;
 /// The state of a run's site files. Each `u32` is a rule's number.
 #[derive(Debug, Default)]
 pub struct SiteFiles {
-    /// Whether the rules are submitted to a master that supports site files.
+    /// Whether the rules are submitted to a project's master, which supports site files.
     pub is_supported: bool,
     /// The task of each submitted rule that has not succeeded yet.
     pub unfinished_tasks: BTreeMap<u32, TaskIdentity>,

@@ -286,13 +286,7 @@ impl Client {
     }
 
     /// Subscribes to the outcome of any user's task, leaving the outcome for its owner to collect.
-    /// A master with wire version 8 sends only outcomes that this user may collect.
     pub async fn follow(&self, task: TaskId) -> Result<OutcomeStream, ClientError> {
-        // `stores_submits` serves as a version check. An older master treats this request as a
-        // `Watch`, which not every role may send.
-        if !self.stores_submits() {
-            self.check_allowed(FrameKind::Watch)?;
-        }
         self.identity.record_used_tasks(&[(task, task)]);
         self.subscribe(Follow { task }.into()).await
     }
@@ -341,17 +335,16 @@ impl Client {
     }
 
     /// Retries failed tasks under new numbers, and applies `changes` to the options of
-    /// `tasks_to_change`. Changing options requires [`Client::supports_task_keys`].
+    /// `tasks_to_change`.
     ///
     /// Each entry of `tasks` is a failed task and, if the user has already resubmitted that task,
-    /// its new number. Returns the retried tasks with their new numbers, or `None` if the master's
-    /// release does not support retries.
+    /// its new number. Returns the retried tasks with their new numbers.
     pub async fn retry_changed(
         &self,
         tasks: &[(TaskId, Option<TaskId>)],
         tasks_to_change: &TaskSet,
         changes: OptionChanges,
-    ) -> Result<Option<Vec<(TaskId, TaskId)>>, ClientError> {
+    ) -> Result<Vec<(TaskId, TaskId)>, ClientError> {
         let mut retried = Vec::new();
         for batch in tasks.chunks(BATCH_MAX) {
             let tasks = batch.to_vec();
@@ -367,24 +360,19 @@ impl Client {
             } else {
                 RetryChanged { tasks, changed, changes }.into()
             };
-            let reply = self.request(frame, ReplySender::Retried);
-            match reply.await? {
-                Some(renumbered) => retried.extend(renumbered),
-                None => return Ok(None),
-            }
+            retried.extend(self.request(frame, ReplySender::Retried).await?);
         }
-        Ok(Some(retried))
+        Ok(retried)
     }
 
     /// Drains hosts, workers or sites, so that they get no new tasks, or ends such a drain.
     ///
-    /// Returns all drain windows, or `None` if the master's release does not support drains. Pass
-    /// no windows to query them without changing anything.
+    /// Returns all drain windows. Pass no windows to query them without changing anything.
     pub async fn drain(
         &self,
         change: DrainChange,
         windows: Vec<DrainWindow>,
-    ) -> Result<Option<Vec<DrainWindow>>, ClientError> {
+    ) -> Result<Vec<DrainWindow>, ClientError> {
         // The master ignores this field in a user's request.
         let master = MasterId(0);
         let drains = Drains { master, change, windows };
@@ -392,9 +380,8 @@ impl Client {
     }
 
     /// Returns the waiting tasks for which the caller may start workers, and the drained hosts.
-    /// `workers` is how many more workers the caller can start. Returns `None` if the master's
-    /// release does not report demand.
-    pub async fn demand(&self, workers: u32) -> Result<Option<Demand>, ClientError> {
+    /// `workers` is how many more workers the caller can start.
+    pub async fn demand(&self, workers: u32) -> Result<Demand, ClientError> {
         self.request(PoolCapacity { workers }.into(), ReplySender::Demand).await
     }
 

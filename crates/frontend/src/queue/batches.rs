@@ -12,19 +12,9 @@ use muster_proto::task::Template;
 
 use super::PendingTask;
 
-/// How many templates the master accepts in one request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum TemplatesPerRequest {
-    One,
-    Several,
-}
-
 /// Splits tasks into batches that each fit one request. Either all tasks of a batch have keys, or
 /// none. Tasks are grouped by template, in order of first appearance.
-pub(super) fn into_batches(
-    tasks: Vec<PendingTask>,
-    templates: TemplatesPerRequest,
-) -> Vec<Vec<PendingTask>> {
+pub(super) fn into_batches(tasks: Vec<PendingTask>) -> Vec<Vec<PendingTask>> {
     let mut batches: Vec<Vec<PendingTask>> = Vec::new();
     let mut bytes = 0;
     for task in group_by_template(tasks).into_iter().flatten() {
@@ -35,7 +25,6 @@ pub(super) fn into_batches(
         // The size of the last batch if this task joins it.
         bytes += task_bytes + if shares_template { 0 } else { template_bytes };
         let fits = batch.last().is_some_and(|last| last.key.is_some() == task.key.is_some())
-            && (shares_template || templates == TemplatesPerRequest::Several)
             && batch.len() < BATCH_MAX
             && bytes <= BODY_BYTES_MAX;
         match batches.last_mut().filter(|_| fits) {

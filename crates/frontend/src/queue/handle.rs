@@ -282,17 +282,14 @@ impl QueueHandle {
     /// Changes tasks like `muster update`, and returns how many were unfinished.
     ///
     /// # Errors
-    /// Fails if an option is invalid, or the master is too old or unreachable.
+    /// Fails if an option is invalid, or the master is unreachable.
     pub fn update(
         &self,
         numbers: Vec<u64>,
         settings: &[(String, OptionValue)],
     ) -> Result<u64, CallError> {
         let request = Box::new(parse_update(settings).map_err(CallError::invalid)?);
-        let count = self.request(|reply| QueueRequest::Update(numbers, request, reply))?;
-        count.ok_or_else(|| {
-            CallError::invalid("the master runs an earlier release, which cannot update tasks")
-        })
+        self.request(|reply| QueueRequest::Update(numbers, request, reply))
     }
 
     /// Sends a request. The channel closes without a reply if the queue fails.

@@ -1,15 +1,14 @@
-//! Task keys for masters of wire version 9.
+//! Finds keyed tasks in the form in which masters of wire version 9 stored them.
 //!
 //! An application can give a task a key, so that after a restart it finds the earlier task instead
-//! of running it again. A version 9 master cannot look up keys, so the client does it.
+//! of running it again. A version 9 master could not look up keys, so the client did it.
 //!
-//! The client puts all keyed tasks of one user and category into one submit, for which the master
+//! The client put all keyed tasks of one user and category into one submit, for which the master
 //! stores a row number and a 64-bit digest per task. The high bits of the digest are a hash of the
 //! task's key. To look up a key, the client downloads the submit and compares these bits. A
 //! `SubmitKey` is the id of a submit, and is not a task key.
 //!
-//! Tasks that were stored in this form can be resumed at a master of any version. New tasks are
-//! submitted this way only to a version 9 master.
+//! Tasks that were stored in this form can be resumed after an upgrade.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -36,7 +35,6 @@ struct KeyedSubmit {
     /// The earlier tasks whose results have not been collected. Maps the hash of a task's key to
     /// the task's full digest, id and state.
     earlier: BTreeMap<u64, (u64, TaskId, KnownState)>,
-    next_row: u64,
 }
 
 /// How a keyed task relates to an earlier task with the same key.
@@ -83,25 +81,12 @@ impl LegacyKeys {
             EarlierTask::Replaced(id)
         })
     }
-
-    /// Returns the template and the `(row, digest)` pairs with which to submit `tasks`. Returns
-    /// `None` if they have no keys.
-    pub fn rows_of(&mut self, tasks: &[PendingTask]) -> Option<(Template, Vec<(u64, u64)>)> {
-        let digests: Vec<u64> = tasks.iter().map(digest_of).collect::<Option<_>>()?;
-        let template = &tasks.first()?.template;
-        let key = submit_key(template);
-        let submit = self.submits.entry(key).or_default();
-        let rows: Vec<(u64, u64)> = (submit.next_row..).zip(digests).collect();
-        submit.next_row += rows.len() as u64;
-        Some((Template { submit: Some(key), ..Template::clone(template) }, rows))
-    }
 }
 
 impl KeyedSubmit {
     async fn read(client: &Client, key: SubmitKey) -> Result<KeyedSubmit, ClientError> {
         // Each `run` is a range of consecutive task ids with consecutive rows.
         let runs = client.submit_by_key(key).await?.map(|record| record.runs).unwrap_or_default();
-        let next_row = runs.iter().map(|run| run.row.saturating_add(run.count)).max().unwrap_or(0);
         let tasks: TaskSet = runs.iter().map(|run| run.range()).collect();
         let states = client.durable_states(&tasks).await?.unwrap_or_default();
         // Look digests up by row, because a task resubmitted by `muster retry` keeps its row but
@@ -127,7 +112,7 @@ impl KeyedSubmit {
                 }
             }
         }
-        Ok(KeyedSubmit { earlier, next_row })
+        Ok(KeyedSubmit { earlier })
     }
 }
 

@@ -33,7 +33,7 @@ use muster_transport::identity::Credentials;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::awaited::dependency_numbers;
-use super::batches::{TemplatesPerRequest, has_same_template, into_batches, unique_files};
+use super::batches::{has_same_template, into_batches, unique_files};
 use super::legacy_keys::{EarlierTask, LegacyKeys};
 use super::live_output::LiveOutputReader;
 use super::notes::print_message;
@@ -48,7 +48,7 @@ use crate::receive::obstacles::{watch_blocked, watch_problems};
 use crate::run::{Delivery, Route, RunPolicy};
 use crate::submit::input_groups::{GROUP_POLL_INTERVAL, GroupUpload, InputGroups};
 use crate::submit::send_inputs::send_inputs;
-use crate::{Client, ClientError, MasterUse, NewTasks, OutcomeWatch, to_ranges};
+use crate::{Client, ClientError, MasterUse, OutcomeWatch, to_ranges};
 
 /// A connected queue.
 pub(super) struct QueueSession<'a> {
@@ -155,9 +155,7 @@ impl QueueSession<'_> {
         };
         let close = async {
             self.acknowledge_accepted().await?;
-            if self.client.supports_task_keys() {
-                self.client.release_keys(release_request).await?;
-            }
+            self.client.release_keys(release_request).await?;
             self.client.close().await;
             Ok(())
         };
@@ -230,8 +228,8 @@ impl QueueSession<'_> {
                         reply.send(self.find_running(&numbers).await?).ok();
                     }
                     QueueRequest::Drain(change, windows, reply) => {
-                        let drained = self.client.drain(change, windows).await?;
-                        reply.send(drained.is_some()).ok();
+                        self.client.drain(change, windows).await?;
+                        reply.send(()).ok();
                     }
                     QueueRequest::Close => {
                         self.submit(progress, WhenFull::Fail).await?;
@@ -250,13 +248,9 @@ impl QueueSession<'_> {
         }
     }
 
-    async fn update(
-        &self,
-        numbers: &[u64],
-        mut request: UpdateTasks,
-    ) -> Result<Option<u64>, CallError> {
+    async fn update(&self, numbers: &[u64], mut request: UpdateTasks) -> Result<u64, CallError> {
         request.ranges = self.state.open_tasks(Some(numbers));
-        Ok(self.client.update(request).await?.map(|updated| updated.selected))
+        Ok(self.client.update(request).await?.selected)
     }
 
     /// Cancels tasks and returns how many. Skips the tasks already in `cancelled`, because a second
@@ -352,11 +346,8 @@ impl QueueSession<'_> {
                 continue;
             }
             let run_task = self.state.run_task(task.number);
-            task.body.output_dir = self
-                .signer
-                .as_ref()
-                .filter(|_| self.client.supports_task_keys())
-                .and_then(|signer| Some(run_task.as_ref()?.output_dir(signer)));
+            task.body.output_dir =
+                self.signer.as_ref().and_then(|signer| Some(run_task.as_ref()?.output_dir(signer)));
             // A resumed `map` call, or a key in the legacy format, may refer to a task that the
             // master already has. That earlier task is either reused or replaced.
             let earlier = match run_task.and_then(|run_task| run_task.adopted_task()) {
@@ -431,15 +422,7 @@ impl QueueSession<'_> {
 
     /// Registers the task's key. Returns an error message if the task cannot be submitted.
     fn find_refusal(&self, task: &PendingTask, keys: &mut TaskKeys) -> Option<&'static str> {
-        if task.template.failure_limit.is_some() && !self.client.supports_updates() {
-            return Some("the master runs an earlier release, which cannot enforce max_fails");
-        }
         let key = work_key(task)?;
-        if !self.client.stores_submits() {
-            return Some(
-                "the master runs an earlier release, which does not support task keys: upgrade it",
-            );
-        }
         let is_free = keys.claim(&key, task.number, |other| self.state.has_open_task(other));
         (!is_free).then_some("another open task of this queue has the same key")
     }
@@ -466,12 +449,7 @@ impl QueueSession<'_> {
         progress: &mut SubmitProgress,
         when_full: WhenFull,
     ) -> Result<(), CallError> {
-        let templates = if self.client.supports_task_keys() {
-            TemplatesPerRequest::Several
-        } else {
-            TemplatesPerRequest::One
-        };
-        for mut batch in into_batches(tasks, templates) {
+        for mut batch in into_batches(tasks) {
             let upload_errors = self.send_files(&batch).await?;
             let is_full =
                 upload_errors.values().any(|error| matches!(error, ClientError::NoRoom { .. }));
@@ -492,18 +470,8 @@ impl QueueSession<'_> {
     }
 
     /// Sends the submit request for a non-empty batch, and returns the ids of its tasks.
-    async fn send_batch(
-        &self,
-        batch: &[PendingTask],
-        legacy_keys: &mut LegacyKeys,
-    ) -> Result<Vec<TaskRange>, ClientError> {
+    async fn send_batch(&self, batch: &[PendingTask]) -> Result<Vec<TaskRange>, ClientError> {
         let bodies = |tasks: &[PendingTask]| tasks.iter().map(|task| task.body.clone()).collect();
-        if !self.client.supports_task_keys() {
-            let without_keys = || (self.client.with_submit_key(&batch[0].template), Vec::new());
-            let (template, rows) = legacy_keys.rows_of(batch).unwrap_or_else(without_keys);
-            let tasks = NewTasks { bodies: bodies(batch), rows, ..NewTasks::default() };
-            return self.client.submit_rows(&template, tasks).await;
-        }
         let current_dir =
             self.signer.as_ref().and_then(|signer| Some((signer, std::env::current_dir().ok()?)));
         let origin =
@@ -536,7 +504,7 @@ impl QueueSession<'_> {
             // result again only after the first delivery is acknowledged, so acknowledge first.
             self.acknowledge_accepted().await?;
         }
-        match self.send_batch(batch, &mut progress.legacy_keys).await {
+        match self.send_batch(batch).await {
             Ok(ranges) => {
                 let tasks = ranges.iter().copied().flat_map(tasks_of).zip(batch);
                 let tasks = Vec::from_iter(tasks);

@@ -75,9 +75,8 @@ pub enum QueueRequest {
     Submit(Box<PendingTask>),
     /// Cancel tasks, and reply with how many of them had no outcome yet.
     Cancel(Vec<u64>, ReplySender<u64>),
-    /// Update tasks, and reply with how many were unfinished, or `None` if the master does not
-    /// support updates.
-    Update(Vec<u64>, Box<muster_proto::wire::UpdateTasks>, ReplySender<Option<u64>>),
+    /// Update tasks, and reply with how many were unfinished.
+    Update(Vec<u64>, Box<muster_proto::wire::UpdateTasks>, ReplySender<u64>),
     /// Reply when all tasks submitted so far are durable at the master.
     Flush(ReplySender<()>),
     /// Reply with the master's status.
@@ -89,8 +88,8 @@ pub enum QueueRequest {
     Explain(u64, ReplySender<Vec<Sentence<Explanation>>>),
     /// Reply with those of the tasks that are leased to a worker or foreman.
     FindRunning(Vec<u64>, ReplySender<Vec<u64>>),
-    /// Drain or undrain hosts, workers or sites. Reply whether the master supports drains.
-    Drain(DrainChange, Vec<DrainWindow>, ReplySender<bool>),
+    /// Drain or undrain hosts, workers or sites.
+    Drain(DrainChange, Vec<DrainWindow>, ReplySender<()>),
     /// Submit what is pending, and close the connection.
     Close,
 }

@@ -8,7 +8,6 @@ use muster_history::paths::local_path;
 use muster_history::records::run_record::{KeptOutputs, PlannedTask, TaskEntry};
 use muster_history::records::submitted_tasks::RunPart;
 use muster_proto::diagnostic::CommandError;
-use muster_proto::limits::RANGES_MAX;
 use muster_proto::outcome::Outcome;
 use muster_proto::task_set::{TaskSet, describe_tasks};
 use muster_proto::text::quantity::counted;
@@ -25,10 +24,6 @@ use crate::Client;
 pub(super) struct Adoption {
     /// The tasks at the master to adopt.
     pub to_adopt: Vec<AdoptedTask>,
-    /// The tasks in `to_adopt` that were submitted with a different `--jobs`.
-    pub with_other_jobs_limit: TaskSet,
-    /// The tasks that later submits depend on.
-    pub with_dependents: TaskSet,
     /// The tasks at the master whose results are no longer wanted.
     pub outdated: TaskSet,
     /// The failed and cancelled tasks that will run again and whose results were not collected, and
@@ -118,7 +113,7 @@ pub(super) async fn adopt(
     plan: &mut RunPlan,
     observer: &mut dyn RunObserver,
 ) -> Result<Adopted, CommandError> {
-    let adoption = &mut plan.adoption;
+    let adoption = &plan.adoption;
     client.discard(&adoption.unsuccessful).await?;
     if !adoption.outdated.is_empty() {
         observer.observe(RunEvent::Note(format!(
@@ -128,11 +123,7 @@ pub(super) async fn adopt(
         cancel_dependents(client, &adoption.outdated, observer).await?;
         client.discard(&adoption.outdated).await?;
     }
-    if client.supports_updates() {
-        update_options(client, plan, observer).await?;
-    } else if !adoption.with_other_jobs_limit.is_empty() {
-        apply_jobs_limit(client, adoption, observer).await?;
-    }
+    update_options(client, plan, observer).await?;
     let mut adopted = recover(client, plan).await?;
     adopted.tasks.append(&mut plan.adoption.to_adopt);
     let rows = Vec::from_iter(
@@ -159,7 +150,7 @@ async fn cancel_dependents(
         lists_followers: true,
         ..UpdateTasks::default()
     };
-    let dependents = client.update(request).await?.unwrap_or_default().followers;
+    let dependents = client.update(request).await?.followers;
     let dependents =
         TaskSet::from_iter(dependents.into_iter().flat_map(|range| replaced.absent_in(range)));
     let states = client.task_states(&dependents).await?;
@@ -198,7 +189,7 @@ async fn update_options(
             is_resubmit: true,
             ..UpdateTasks::default()
         };
-        let updated = client.update(request).await?.unwrap_or_default();
+        let updated = client.update(request).await?;
         changed += updated.changed;
         unreached_sites.extend(updated.unreached);
     }
@@ -211,40 +202,6 @@ async fn update_options(
     unreached_sites
         .iter()
         .try_for_each(|site| observer.observe(RunEvent::Warning(Updated::describe_unreached(site))))
-}
-
-/// Cancels the waiting tasks that have a different `--jobs`, so that they are resubmitted with the
-/// new limit. Used for older masters, which cannot update tasks.
-async fn apply_jobs_limit(
-    client: &Client,
-    adoption: &mut Adoption,
-    observer: &mut dyn RunObserver,
-) -> Result<(), CommandError> {
-    let without_dependents = Vec::from_iter(
-        adoption
-            .with_other_jobs_limit
-            .ranges()
-            .flat_map(|range| adoption.with_dependents.absent_in(range)),
-    );
-    for ranges in without_dependents.chunks(RANGES_MAX).filter(|_| client.stores_submits()) {
-        client.cancel_waiting(ranges.to_vec()).await?;
-    }
-    let states = client.task_states(&adoption.with_other_jobs_limit).await?;
-    let in_state =
-        |state| states.iter().filter(move |entry| entry.state == state).map(|entry| entry.range);
-    let cancelled = TaskSet::from_iter(in_state(KnownState::Cancelled));
-    let still_open = Vec::from_iter(in_state(KnownState::Open));
-    client.discard(&cancelled).await?;
-    for task in adoption.to_adopt.extract_if(.., |task| cancelled.contains(task.task)) {
-        adoption.reused.remove(&task.number);
-    }
-    if still_open.is_empty() {
-        return Ok(());
-    }
-    observer.observe(RunEvent::Note(format!(
-        "{}: already at a site or awaited by other tasks, so the new --jobs applies only to the rest",
-        describe_tasks(&still_open)
-    )))
 }
 
 /// Recovers results that earlier runs left on this host, and uploads their files to this run's

@@ -148,8 +148,7 @@ impl Resume {
         plan: &RunPlan,
     ) -> Result<(), CommandError> {
         join_master(client, &mut self.study).await?;
-        self.fixed_options =
-            client.supports_updates().then(|| plan.ensemble.fixed_options_digest());
+        self.fixed_options = Some(plan.ensemble.fixed_options_digest());
         if plan.start.is_in_place && !self.planned_identities.is_empty() {
             self.overlapped = find_overlapped(client).await;
         }

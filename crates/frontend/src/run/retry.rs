@@ -153,8 +153,7 @@ impl Retry<'_> {
         // A task that lacked a lost output must be submitted again to get the new one.
         let has_lost_outputs = tasks.values().any(|record| record.has_lost_output);
         let master_can_retry = |record: &&EndedTask| {
-            self.client.stores_submits()
-                && !(record.has_lost_output || has_lost_outputs && record.lacked_input)
+            !(record.has_lost_output || has_lost_outputs && record.lacked_input)
                 && (record.state == TaskState::Failed || record.has_checkpoints)
                 && record.retried_as.is_none()
                 && !self.has_replaced_predecessor(record)
@@ -348,11 +347,7 @@ impl Retry<'_> {
         let others = tasks.iter().filter(|record| !resubmitted.contains_key(&record.task));
         selected.extend(others.map(|record| (record.task, None)));
         let request = self.client.retry_changed(&selected, &self.tasks_to_change, self.changes);
-        let Some(pairs) = self.runtime.block_on(request)? else {
-            // A master with wire version 1 cannot retry tasks, so only those resubmitted from this
-            // host run again.
-            return Ok(resubmitted.clone());
-        };
+        let pairs = self.runtime.block_on(request)?;
         // Deduplicate: a task may appear once by its number, and again as a successor of another
         // task.
         let mut retried = NewNumbers::from_iter(pairs);

@@ -50,9 +50,6 @@ pub(crate) struct Submitter {
     _adopted_records: Vec<RecordWriter>,
     has_own_sender: bool,
     index: Option<SubmitRecorder>,
-    /// Whether to store the output directories in the index, because the master is too old to store
-    /// them.
-    indexes_output_dirs: bool,
     last_submit: Option<LastSubmit>,
     /// The task ids that `muster wait last` and `muster wait here` select. For example,
     /// `(3, (50, 52))` means that tasks 3 to 5 of the run have the ids 50 to 52.
@@ -75,7 +72,7 @@ impl Submitter {
         // An amendment only uploads new input files for tasks that the master retries itself.
         if let Some(repeat) = plan.repeat.as_ref().filter(|repeat| repeat.is_amendment) {
             options.tasks_to_amend.clone_from(&repeat.tasks);
-        } else if is_shared && client.stores_submits() && !policy.has_own_sender {
+        } else if is_shared && !policy.has_own_sender {
             options.new_submit_note = join_submit(&mut plan)?;
         }
         let unrecorded =
@@ -88,8 +85,6 @@ impl Submitter {
         options.recorder = recorder.transpose()?.map(|recorder| Arc::new(Mutex::new(recorder)));
         let mut index = None;
         let mut last = None;
-        let indexes_dirs =
-            plan.has_output_dir && !client.stores_submits() && !policy.has_own_sender;
         if is_shared && policy.is_recorded && options.tasks_to_amend.is_empty() {
             let index = index.insert(SubmitRecorder::begin(
                 client.master_id(),
@@ -100,9 +95,6 @@ impl Submitter {
                 category: ensemble.category().to_owned(),
                 ..SubmitDescription::default()
             });
-            if indexes_dirs && !policy.is_windowed {
-                index.hold_results();
-            }
             last = plan.repeat.is_none().then(|| LastSubmit {
                 run: run.map(|part| part.run),
                 ..LastSubmit::of(&start, &start.master)
@@ -130,7 +122,6 @@ impl Submitter {
             run,
             record,
             index,
-            indexes_output_dirs: indexes_dirs,
             last_submit: last,
         };
         submitter.add_adopted(client, adopted)?;
@@ -244,11 +235,9 @@ impl Submitter {
         self.rows.add(batch);
         self.task_ranges.extend(merge_consecutive(&numbered));
         add_to_run(&client.known_numbering(), run, numbered)?;
-        let dirs = self.indexes_output_dirs.then_some(&self.output_dir);
-        let dir = |task| Some(local_path(&self.ensemble.fill(dirs?, self.rows.row(task)?)));
         ranges
             .into_iter()
-            .try_for_each(|range| index.add(&client.known_numbering(), range, dir))?;
+            .try_for_each(|range| index.add(&client.known_numbering(), range, |_| None))?;
         if self.has_own_sender { self.write_progress(client) } else { Ok(()) }
     }
 

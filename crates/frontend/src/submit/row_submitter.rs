@@ -98,10 +98,7 @@ impl<'a> RowSubmitter<'a> {
         let options = &self.options;
         let needs_single_template =
             options.new_submit_note.is_some() || !options.tasks_to_amend.is_empty();
-        if needs_single_template
-            || !self.ensemble.has_row_requests()
-            || !self.client.supports_task_keys()
-        {
+        if needs_single_template || !self.ensemble.has_row_requests() {
             return 0;
         }
         let template_bytes = self.template.weight();

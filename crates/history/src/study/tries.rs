@@ -81,8 +81,6 @@ pub struct MasterTasks {
     pub states: Vec<StateRange>,
     /// The runs that addressed their master by a name of this master.
     named_runs: BTreeSet<u64>,
-    /// False for an older master, whose states do not say which results are undelivered.
-    pub reports_delivery: bool,
 }
 
 impl MasterTasks {
@@ -281,9 +279,6 @@ impl<'a> TryFinder<'a> {
         let run = &self.runs[one.run];
         if one.task.is_some() {
             one.is_withdrawn &= !one.is_pending;
-            one.is_pending |= !self.master.reports_delivery
-                && !one.is_withdrawn
-                && one.state != KnownState::Forgotten;
         } else if one.is_withdrawn {
             one.state = KnownState::Cancelled;
         } else if run.is_running {

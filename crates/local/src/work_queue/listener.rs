@@ -119,7 +119,7 @@ impl QueueListener {
         change: DrainChange,
         windows: Vec<DrainWindow>,
     ) -> Result<(), CallError> {
-        self.queue.request(|reply| QueueRequest::Drain(change, windows, reply)).map(drop)
+        self.queue.request(|reply| QueueRequest::Drain(change, windows, reply))
     }
 }
 

@@ -21,10 +21,8 @@ use crate::files::site_outputs::{foreman_peer, is_site_disconnected, link_to_hol
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
-/// The base for the ids of lookups and write checks. A foreman of an older release answers these
-/// with the frame that it also uses for a task's live output. Only the id tells the answers apart,
-/// so this base is far above the ids of requests for live output.
-pub(crate) const FIRST_DATA_REQUEST: u64 = 1 << 62;
+/// The base for the ids of lookups and write checks.
+const FIRST_DATA_REQUEST: u64 = 1 << 62;
 /// The base for the ids of requests that write a task's output to a site's storage.
 pub(crate) const FIRST_WRITE_REQUEST: u64 = 1 << 63;
 

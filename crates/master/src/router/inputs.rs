@@ -256,7 +256,7 @@ impl Master {
             Frame::DataWritten(answer) => self.accept_written(now, link, answer, out),
             Frame::FoundData(found) => self.answer_data(now, link, found, out),
             Frame::ReadOutput(read) => self.read_output(link, read, out),
-            Frame::ReadOutputReply(reply) => self.forward_output(now, link, reply, out),
+            Frame::ReadOutputReply(reply) => self.views.queries.forward_output(link, reply, out),
             // The state machine never expects the remaining frames, so they are protocol errors.
             Frame::Hello(_)
             | Frame::Addresses(_)

@@ -3,13 +3,13 @@
 //! it is lost. The master tracks both kinds in `site_outputs`. A data file also has an entry in
 //! `data_paths`.
 
-use muster_proto::wire::{DataUnavailable, DataWritten, FoundData, ReadOutputReply, WriteFailure};
+use muster_proto::wire::{DataUnavailable, DataWritten, FoundData};
 use muster_proto::{Digest, LinkId, TaskId, Time};
 use muster_sched::{ChildId, send_after};
 
 use crate::attempts::live_tasks::TaskStage;
 use crate::chains::recompute::plan_recomputation;
-use crate::files::site_data::{FIRST_DATA_REQUEST, READ_AGAIN_AFTER, Requester, record_data_path};
+use crate::files::site_data::{READ_AGAIN_AFTER, Requester, record_data_path};
 use crate::files::site_outputs::{foreman_peer, is_site_disconnected, link_to_holder, outputs_at};
 use crate::{Effect, Master, MasterEvent};
 
@@ -192,29 +192,6 @@ impl Master {
                 self.requeue_waiting(digest);
             }
         }
-    }
-
-    /// Forwards a foreman's reply with a task's live output. A foreman of an earlier release also
-    /// answers data requests with this frame.
-    pub(super) fn forward_output(
-        &mut self,
-        now: Time,
-        link: LinkId,
-        reply: ReadOutputReply,
-        out: &mut Vec<Effect>,
-    ) {
-        // Request ids below `FIRST_DATA_REQUEST` belong to requests for live output.
-        if reply.ask < FIRST_DATA_REQUEST {
-            return self.views.queries.forward_output(link, reply, out);
-        }
-        // The foreman is too old to know the data request, which was either a lookup or a write.
-        // Pass a failure to both handlers. The handler that did not send this request id ignores
-        // it.
-        let request_id = reply.ask;
-        let found = Err(DataUnavailable::NotOffered);
-        self.answer_data(now, link, FoundData { ask: request_id, found }, out);
-        let result = Err(WriteFailure::NotWritable);
-        self.accept_written(now, link, DataWritten { ask: request_id, result }, out);
     }
 
     /// Advances the writes of outputs to site storage, and accepts the results whose writes ended.

@@ -72,16 +72,10 @@ impl EventSource {
             return Ok((name, LogLocation::Master(master)));
         }
         if master.master.is_some() || has_catalog {
-            // Older masters cannot send their event log. `stores_submits` serves as the version
-            // check.
-            let serves_events = async |client: &Client| Ok(client.stores_submits());
-            match master.with_client(serves_events) {
-                Ok(true) => return Ok((name, LogLocation::Master(master))),
-                Ok(false) => {}
-                Err(_) => {
-                    eprintln!(" the master does not answer; this is the event log on this host")
-                }
+            if master.with_client(async |_: &Client| Ok(())).is_ok() {
+                return Ok((name, LogLocation::Master(master)));
             }
+            eprintln!(" the master does not answer; this is the event log on this host");
         }
         Ok((name, LogLocation::File(log)))
     }

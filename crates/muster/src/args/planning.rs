@@ -155,11 +155,7 @@ impl PlanningArgs {
         if !after.is_empty() {
             master.with_client(async |client| {
                 let mut records = RecordedTasks::open(client.numbering().await?.master)?;
-                plan.ensemble_mut().find_passed_files(
-                    &client.known_numbering(),
-                    &mut records,
-                    client.supports_overlays(),
-                )
+                plan.ensemble_mut().find_passed_files(&client.known_numbering(), &mut records)
             })?;
         }
         Ok(kept_tasks)

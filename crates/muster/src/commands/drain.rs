@@ -73,12 +73,7 @@ fn change(
     ends_ms: u64,
 ) -> Result<ExitCode, CommandError> {
     let windows = names.iter().map(|name| DrainWindow { name: name.clone(), begins_ms, ends_ms });
-    let Some(result) = target.change(change, windows.collect())? else {
-        eprintln!(
-            "muster: the master runs an earlier release, which cannot drain hosts: upgrade it"
-        );
-        return Ok(ExitCode::Failed);
-    };
+    let result = target.change(change, windows.collect())?;
     if change == DrainChange::Add && !names.is_empty() {
         let known = result.known_names.as_ref();
         for name in names.iter().filter(|name| known.is_some_and(|known| !known.contains(*name))) {

@@ -95,14 +95,12 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
             has_checkpoints = record.has_checkpoints;
             Ok(())
         };
-        // `stores_submits` serves as a version check here: it is false for older masters.
-        if args.follow && client.stores_submits() && task <= numbering.last_used {
+        let subscribes_early = args.follow && task <= numbering.last_used;
+        if subscribes_early {
             TaskFilter::of(vec![(task, task)]).for_each(&client, note_checkpoints).await?;
         }
         // Subscribe to the outcome before reading, because the master drops an outcome once the
         // submitter has collected it.
-        let subscribes_early =
-            args.follow && client.stores_submits() && task <= numbering.last_used;
         let mut reader = OutputReader {
             outcomes: if subscribes_early { Some(client.follow(task).await?) } else { None },
             has_checkpoints,

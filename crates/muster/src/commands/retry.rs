@@ -27,7 +27,7 @@ use muster_history::records::recorded_tasks::RecordedTasks;
 use muster_history::records::remembered_submits::RememberedSubmit;
 use muster_history::records::run_record::{RunStart, describe_command};
 use muster_history::records::submitted_tasks::SubmittedTasks;
-use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::logs::task_record::TaskState;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::{KnownState, OptionChanges, QueueSize};
@@ -147,10 +147,6 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     };
     let runtime = runtime()?;
     let client = runtime.block_on(master.connect(RECONNECT_TIMEOUT))?;
-    // Changing options in a retry needs the same protocol version as task keys.
-    if args.changes() != OptionChanges::default() && !client.supports_task_keys() {
-        return Err(OptionChangesUnsupported.into());
-    }
     let numbering = runtime.block_on(client.numbering())?;
     let mut selection = RetrySelection::new(Chosen::State);
     let mut scope = TaskSet::from_iter([(TaskId(1), numbering.last_used)]);
@@ -398,22 +394,4 @@ fn report_retries(
         print(&format!("{}\n", format_ranges(&new_ids)))?;
     }
     Ok(tasks.is_empty())
-}
-
-/// The master runs an earlier release, which cannot change options in a retry.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "the master runs an earlier release, which cannot change options in a retry: restart the \
-     master with this release"
-)]
-struct OptionChangesUnsupported;
-
-impl Diagnostic for OptionChangesUnsupported {
-    fn code(&self) -> &'static str {
-        "MU0303"
-    }
-
-    fn exit_code(&self) -> ExitCode {
-        ExitCode::VersionMismatch
-    }
 }

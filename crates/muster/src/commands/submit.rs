@@ -13,7 +13,6 @@ use serde_json::json;
 
 use crate::args::failure_limit::HaltCondition;
 use crate::args::{RECONNECT_TIMEOUT, format_ranges, refuse_late_option, refuse_unread_input};
-use crate::error::EarlierMaster;
 use crate::output::{
     hint_at_expanded_input, print_warnings, report_kept, report_nothing_to_run, stdout_error,
     warn_of_excluded,
@@ -83,9 +82,6 @@ async fn send(
     mut plan: RunPlan,
 ) -> Result<ExitCode, CommandError> {
     if let Some(limit) = args.max_fails {
-        if !client.supports_updates() {
-            return Err(EarlierMaster("enforce --max-fails").into());
-        }
         HaltCondition::now(limit).add_to(&mut plan);
     }
     client.check_room(estimate_size(args, &plan)).await?;

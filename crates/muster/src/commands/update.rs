@@ -12,7 +12,7 @@ use muster_proto::task::TaskChanges;
 use muster_proto::wire::{KnownState, UpdateTasks, Updated};
 
 use crate::args::{MasterAddressArgs, TaskSelector, check_not_reissued, confirm_others};
-use crate::error::{EarlierMaster, InvalidOptions};
+use crate::error::InvalidOptions;
 use crate::output::{print, print_warnings, warn_of_excluded};
 use crate::task_list::TaskFilter;
 
@@ -120,7 +120,7 @@ async fn update_and_record(client: &Client, request: UpdateTasks) -> Result<Upda
             .unwrap_or_default();
         states.retain(|entry| entry.state == KnownState::Open && entry.is_own);
     }
-    let updated = client.update(request).await?.ok_or(EarlierMaster("update tasks"))?;
+    let updated = client.update(request).await?;
     if !states.is_empty() {
         record_update(client, &states.iter().map(|entry| entry.range).collect(), &changes, reach)
             .await?;

@@ -143,12 +143,7 @@ async fn discard(
     for entry in states.iter().filter(|entry| people.include(entry)) {
         // If the master does not report which results are undelivered, mark every finished task.
         if entry.is_undelivered || !reports_delivery && entry.state != KnownState::Open {
-            let mut ended: Vec<TaskId> = tasks_of(entry.range).collect();
-            if people == People::Caller {
-                // An older master does not filter by person, so do it here.
-                let others = client.find_unfiltered_tasks_of_others(&ended).await?;
-                ended.retain(|task| !others.contains(*task));
-            }
+            let ended: Vec<TaskId> = tasks_of(entry.range).collect();
             client.mark_delivered(&ended).await?;
             discarded.extend(to_ranges(ended));
         }

@@ -264,11 +264,7 @@ pub async fn warn_of_tasks_outside_retry(
 /// Tells the project's owner about other people's results, which this wait does not download.
 pub fn note_results_of_others(client: &Client, states: &[StateRange], people: People) {
     let skipped = states.iter().filter(|entry| entry.is_undelivered && !people.include(entry));
-    note_left_results(client, &skipped.map(|entry| entry.range).collect());
-}
-
-/// Tells the project's owner that the results of the `skipped` tasks stay at the master.
-pub(super) fn note_left_results(client: &Client, skipped: &TaskSet) {
+    let skipped: TaskSet = skipped.map(|entry| entry.range).collect();
     if !skipped.is_empty() && client.user().role == Role::User {
         let tasks = describe_tasks(&Vec::from_iter(skipped.ranges()));
         eprintln!(

@@ -253,17 +253,6 @@ impl Sentence<Explanation> {
         };
         Some(describe_loss(*loss))
     }
-
-    /// Returns the person, if this line says who has submitted the task.
-    pub fn submitter(&self) -> Option<&str> {
-        if let Sentence::Text(text) = self {
-            return phrases::submitter_in(text);
-        }
-        let Explanation::Submitter { name } = self.typed()? else {
-            return None;
-        };
-        Some(name)
-    }
 }
 
 impl CurrentState {

@@ -55,8 +55,3 @@ pub fn is_refused_call(line: &str) -> bool {
 pub fn loss_in(line: &str) -> Option<&str> {
     Some(line.split_once(" lost: ")?.1)
 }
-
-/// Returns the person in the line that names a task's submitter.
-pub fn submitter_in(line: &str) -> Option<&str> {
-    line.strip_prefix("submitted by ")
-}

@@ -134,7 +134,6 @@ fn explanation_text_keeps_the_phrases_that_clients_match() {
         let typed = Sentence::from(line);
         let text: Sentence<Explanation> = Sentence::Text(typed.to_sent_text());
 
-        assert_eq!(text.submitter(), typed.submitter(), "{text}");
         assert_eq!(text.loss_text(), typed.loss_text(), "{text}");
         assert_eq!(text.is_refused_call(), typed.is_refused_call(), "{text}");
         assert!(!is_state || text.may_wait() == typed.may_wait(), "{text}");

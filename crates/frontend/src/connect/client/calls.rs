@@ -28,7 +28,7 @@ impl Client {
     /// Fails if the master cannot be reached, or the index of submitted tasks cannot be read.
     pub async fn find_calls(&self, tasks: &TaskSet) -> Result<TaskSet, CommandError> {
         let mut calls = TaskSet::default();
-        if tasks.is_empty() || !self.stores_submits() {
+        if tasks.is_empty() {
             return Ok(calls);
         }
         // Calls belong to no run. Leaving out the runs saves a request for each of them.
@@ -60,10 +60,8 @@ impl Client {
     /// # Errors
     /// Returns the same errors as [`Client::find_calls`].
     pub async fn release_calls(&self, tasks: &TaskSet) -> Result<(), CommandError> {
-        if self.supports_task_keys() {
-            let tasks = self.find_calls(tasks).await?.tasks().collect();
-            self.release_keys(ReleaseKeys { tasks, includes_delivered: false }).await?;
-        }
+        let tasks = self.find_calls(tasks).await?.tasks().collect();
+        self.release_keys(ReleaseKeys { tasks, includes_delivered: false }).await?;
         Ok(())
     }
 }

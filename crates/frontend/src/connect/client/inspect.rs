@@ -119,9 +119,8 @@ impl Client {
         since_ms: u64,
     ) -> Result<Option<Vec<(UsageAccount, Usage)>>, ClientError> {
         let mut totals = Vec::new();
-        while self.supports_updates()
-            && let Answer::Usage(page) =
-                self.inspect(Question::Usage(hour_of(since_ms), totals.len() as u64)).await?
+        while let Answer::Usage(page) =
+            self.inspect(Question::Usage(hour_of(since_ms), totals.len() as u64)).await?
         {
             if page.is_empty() {
                 return Ok(Some(totals));

@@ -33,9 +33,6 @@ pub struct OutcomeWatch<'a> {
     stream: Option<OutcomeStream>,
     /// Whether the subscription must be renewed.
     needs_resubscribe: bool,
-    /// Whether the stream is known to contain no frames from an earlier subscription. Only
-    /// `flush_and_resubscribe` ensures that, and it is used only with an older master.
-    is_stream_fresh: bool,
     /// Outcomes of tasks that the caller has not added yet. An outcome can arrive before the reply
     /// to its submit.
     early_outcomes: Vec<Outcome>,
@@ -66,7 +63,6 @@ impl<'a> OutcomeWatch<'a> {
             subscribed: TaskSet::default(),
             stream: None,
             needs_resubscribe: true,
-            is_stream_fresh: false,
             early_outcomes: Vec::new(),
             is_taken_check_due: false,
             check_timer,
@@ -158,16 +154,12 @@ impl<'a> OutcomeWatch<'a> {
             self.needs_resubscribe = true;
             return Ok(WatchedOutcomes::default());
         };
-        let mut arrivals = self.accept(frame.outcomes);
+        let arrivals = self.accept(frame.outcomes);
         // `frame.open` counts the outcomes that the master has yet to send. If it is 0, the tasks
-        // left in `subscribed` must have been taken. Trust the count only on a fresh stream,
-        // because a frame of an earlier subscription counts other tasks. Otherwise ask the master.
+        // left in `subscribed` must have been taken. But a frame of an earlier subscription counts
+        // other tasks, so ask the master.
         if is_shared && frame.open == 0 && !self.subscribed.is_empty() {
-            if self.is_stream_fresh {
-                arrivals.taken = self.remove_taken(&TaskSet::default());
-            } else {
-                self.is_taken_check_due = true;
-            }
+            self.is_taken_check_due = true;
         }
         Ok(arrivals)
     }
@@ -185,7 +177,7 @@ impl<'a> OutcomeWatch<'a> {
         if self.master_use == MasterUse::Shared {
             self.subscribed = ranges.into_iter().collect();
         }
-        (self.needs_resubscribe, self.is_stream_fresh) = (false, false);
+        self.needs_resubscribe = false;
         Ok(())
     }
 
@@ -206,11 +198,6 @@ impl<'a> OutcomeWatch<'a> {
 
     /// Asks the master which of the subscribed tasks are taken.
     async fn find_taken(&mut self) -> Result<WatchedOutcomes, ClientError> {
-        // A master that is too old to store submits cannot answer this query either.
-        if !self.client.stores_submits() {
-            self.flush_and_resubscribe().await?;
-            return Ok(WatchedOutcomes::default());
-        }
         let reply = timeout(CHECK_TIMEOUT, self.client.pending(&self.subscribed)).await;
         let pending = reply.unwrap_or(Ok(None))?;
         // Outcomes that were sent before the reply are already queued, and must be handled first.
@@ -220,25 +207,6 @@ impl<'a> OutcomeWatch<'a> {
         self.is_taken_check_due = false;
         let taken = pending.map(|pending| self.remove_taken(&pending));
         Ok(WatchedOutcomes { taken: taken.unwrap_or_default(), ..WatchedOutcomes::default() })
-    }
-
-    /// Discards the frames of earlier subscriptions, and subscribes again.
-    ///
-    /// A master of wire version 8 cannot be asked which tasks are taken. The watch can only infer
-    /// it from a frame that says "no outcomes left to send", and that is safe only if the frame
-    /// belongs to the current subscription.
-    async fn flush_and_resubscribe(&mut self) -> Result<(), ClientError> {
-        self.needs_resubscribe = true;
-        self.client.watch(Vec::new()).await?;
-        // Cancel nothing, just to get a reply: once it is here, the outcomes sent before it are
-        // here too. Do it twice, because a reply may overtake outcomes that the master sends in the
-        // same iteration of its event loop.
-        for _ in 0..2 {
-            self.client.cancel(Vec::new()).await?;
-        }
-        self.subscribe().await?;
-        (self.is_stream_fresh, self.is_taken_check_due) = (true, false);
-        Ok(())
     }
 
     /// Ends the wait for the subscribed tasks that are not `pending`, and returns them.

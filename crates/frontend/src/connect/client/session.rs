@@ -61,12 +61,12 @@ pub(super) enum ReplySender {
     /// The number of cancelled tasks.
     Cancelled(oneshot::Sender<u64>),
     Updated(oneshot::Sender<Updated>),
-    /// The old and new numbers of retried tasks; `None` if the master does not support retries.
-    Retried(oneshot::Sender<Option<Vec<(TaskId, TaskId)>>>),
-    /// All drain windows; `None` if the master does not support drains.
-    Drained(oneshot::Sender<Option<Vec<DrainWindow>>>),
-    /// The tasks for which workers may be started; `None` if the master does not report demand.
-    Demand(oneshot::Sender<Option<Demand>>),
+    /// The old and new numbers of retried tasks.
+    Retried(oneshot::Sender<Vec<(TaskId, TaskId)>>),
+    /// All drain windows.
+    Drained(oneshot::Sender<Vec<DrainWindow>>),
+    /// The tasks for which workers may be started.
+    Demand(oneshot::Sender<Demand>),
     /// The issued task numbers and the queue's size limits; `None` if the master does not report
     /// them.
     Queue(oneshot::Sender<Option<QueueInfo>>),
@@ -387,14 +387,14 @@ impl Session {
     fn answer_drain(&mut self, windows: Vec<DrainWindow>) {
         let is_drain = |reply: &ReplySender| matches!(reply, ReplySender::Drained(_));
         if let Some(ReplySender::Drained(sender)) = self.take_reply(is_drain) {
-            sender.send(Some(windows)).ok();
+            sender.send(windows).ok();
         }
     }
 
     fn answer_demand(&mut self, demand: Demand) {
         let is_demand = |reply: &ReplySender| matches!(reply, ReplySender::Demand(_));
         if let Some(ReplySender::Demand(sender)) = self.take_reply(is_demand) {
-            sender.send(Some(demand)).ok();
+            sender.send(demand).ok();
         }
     }
 
@@ -404,7 +404,7 @@ impl Session {
         }
         let is_retry = |reply: &ReplySender| matches!(reply, ReplySender::Retried(_));
         if let Some(ReplySender::Retried(sender)) = self.take_reply(is_retry) {
-            sender.send(Some(tasks)).ok();
+            sender.send(tasks).ok();
         }
     }
 

@@ -80,8 +80,7 @@ impl Client {
         Ok(super::to_ranges(ranges.into_iter().flat_map(muster_proto::task_set::tasks_of)))
     }
 
-    /// Submits task groups that fit in one frame, and returns their task ids in order. Requires
-    /// [`Client::supports_task_keys`].
+    /// Submits task groups that fit in one frame, and returns their task ids in order.
     pub(crate) async fn submit_groups(
         &self,
         mut groups: Vec<TaskGroup>,
@@ -119,23 +118,8 @@ impl Client {
         Ok(())
     }
 
-    /// Returns whether the master supports idempotency keys for tasks, several templates per
-    /// submit, and retries with changed options.
-    pub fn supports_task_keys(&self) -> bool {
-        true
-    }
-
-    /// Returns whether the master supports task updates, failure limits and usage accounting.
-    pub fn supports_updates(&self) -> bool {
-        true
-    }
-
-    /// Changes, holds or releases unfinished tasks. Returns `None` if the master is too old to
-    /// support updates.
-    pub async fn update(&self, mut request: UpdateTasks) -> Result<Option<Updated>, ClientError> {
-        if !self.supports_updates() {
-            return Ok(None);
-        }
+    /// Changes, holds or releases unfinished tasks.
+    pub async fn update(&self, mut request: UpdateTasks) -> Result<Updated, ClientError> {
         let mut total = Updated::default();
         for ranges in std::mem::take(&mut request.ranges).chunks(muster_proto::limits::RANGES_MAX) {
             self.identity.record_used_tasks(ranges);
@@ -146,12 +130,7 @@ impl Client {
             total.unreached.extend(updated.unreached);
             total.followers.extend(updated.followers);
         }
-        Ok(Some(total))
-    }
-
-    /// Returns whether the master can overlay an input directory with the outputs of earlier steps.
-    pub fn supports_overlays(&self) -> bool {
-        true
+        Ok(total)
     }
 
     /// Returns a copy of `template` with this client's submit key.
@@ -165,12 +144,6 @@ impl Client {
             muster_proto::tagged::append(&identity_of(template), &mut bytes);
         }
         super::calls::in_submit(template, SubmitKey(hash_prefix(&bytes)))
-    }
-
-    /// Returns whether the master stores submits and output directories, which older masters do
-    /// not.
-    pub fn stores_submits(&self) -> bool {
-        true
     }
 
     /// Returns the user's submit with this key, including all of its tasks that the master knows.

@@ -5,20 +5,17 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::certificates::PEOPLE;
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::logs::task_record::TaskState;
 use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::{
-    DescribeQueue, Explain, ExplainSubject, KnownState, QueryStates, QueueInfo, QueueSize,
-    StateRange,
+    DescribeQueue, KnownState, QueryStates, QueueInfo, QueueSize, StateRange,
 };
-use muster_proto::{MasterId, Role, TaskId};
-use tokio::sync::oneshot;
+use muster_proto::{MasterId, TaskId};
 
-use super::session::{ReplySender, SessionRequest};
+use super::session::ReplySender;
 use super::{Client, ClientError, TaskRange};
 
 impl Client {
@@ -190,50 +187,11 @@ impl Client {
         Ok(())
     }
 
-    /// Returns the `tasks` that other users submitted, so that the caller can ignore their
-    /// outcomes.
-    ///
-    /// A master of wire version 8 or earlier sends the outcomes of all users to the project's
-    /// owner. Later masters filter the outcomes, so the result is empty for them.
-    pub async fn find_unfiltered_tasks_of_others(
-        &self,
-        tasks: &[TaskId],
-    ) -> Result<TaskSet, ClientError> {
-        let mut foreign_tasks = TaskSet::default();
-        // `stores_submits` serves as the version check: it is true only for the later masters.
-        if self.user.role != Role::User || self.stores_submits() {
-            return Ok(foreign_tasks);
-        }
-        // Only a certificate for the special site `PEOPLE` has a person's name.
-        let user_name = (self.user.site == PEOPLE).then_some(self.user.name.as_str());
-        for batch in tasks.chunks(EXPLAINS_AT_ONCE_MAX) {
-            let mut replies = Vec::new();
-            for task in batch {
-                let (sender, reply) = oneshot::channel();
-                let subject = ExplainSubject::Task(*task);
-                let frame = Explain { subject }.into();
-                self.send_request(SessionRequest::Frame(
-                    frame,
-                    ReplySender::Explained(subject, sender),
-                ))
-                .await?;
-                replies.push((*task, reply));
-            }
-            for (task, reply) in replies {
-                let lines = reply.await.map_err(|_| self.session_error())?;
-                if lines.iter().find_map(|line| line.submitter()) != user_name {
-                    foreign_tasks.insert(task);
-                }
-            }
-        }
-        Ok(foreign_tasks)
-    }
-
     pub(super) async fn queue_info(&self) -> Result<QueueInfo, ClientError> {
         if let Some(info) = self.request(DescribeQueue {}.into(), ReplySender::Queue).await? {
             return Ok(info);
         }
-        // An older master does not support `DescribeQueue`, so derive the answer from its status.
+        // A foreman does not answer `DescribeQueue`, so derive the answer from its status.
         let status = self.status().await?;
         let numbering = self.identity.note_status(&status);
         Ok(QueueInfo {
@@ -260,6 +218,3 @@ fn known_state(state: TaskState) -> KnownState {
         TaskState::Cancelled => KnownState::Cancelled,
     }
 }
-
-/// Maximum number of concurrent `Explain` requests.
-const EXPLAINS_AT_ONCE_MAX: usize = 64;

@@ -77,7 +77,6 @@ impl ResumeFile {
         // submit record at the master, which the releases with resume files never stored.
         let mut from = *first;
         while from <= *last
-            && client.stores_submits()
             && let Some(submit) = client.submit_in((from, *last)).await?
         {
             matches.retain(|(task, _)| submit.runs.iter().all(|run| run.row_of(*task).is_none()));

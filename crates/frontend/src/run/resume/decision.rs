@@ -58,11 +58,9 @@ pub(super) fn decide(
     };
     let updates = decision.pass_on_rows(&skipped)?;
     let on_done = decision.decide_on_done(skipped.len() as u64)?;
-    let Decision { comparison, mut adoption, joined_run, kept_counts, .. } = decision;
+    let Decision { comparison, adoption, joined_run, kept_counts, .. } = decision;
     let mut notes = comparison.findings;
     notes.unnamed = UnnamedChanges::find(plan, earlier, &comparison.related_runs, &kept_counts)?;
-    (adoption.with_dependents)
-        .extend(earlier.runs.iter().flat_map(|run| run.start.predecessors.iter().copied()));
     // Join the earlier submit, so that the new tasks share its concurrency and rate limits with the
     // adopted tasks.
     if let Some(key) = joined_run
@@ -261,12 +259,6 @@ impl<'a> Decision<'a> {
         } else if runs_again(state, resume.mode) {
             self.adoption.unsuccessful.insert(task);
         } else {
-            let limit = self.earlier.runs[submitted.run].start.running_max;
-            if master_state == KnownState::Open
-                && ensemble.running_max().is_some_and(|new_limit| Some(new_limit) != limit)
-            {
-                self.adoption.with_other_jobs_limit.insert(task);
-            }
             self.joined_run = Some(submitted.run);
             self.note_reused(number, submitted, None);
             self.adoption.to_adopt.push(AdoptedTask {

@@ -94,11 +94,7 @@ impl Retry<'_> {
             // Reload the submitted tasks, because this retry may just have added predecessors.
             records.submitted = SubmittedTasks::read(self.client.master_id())?;
             ensemble.skip_predecessors(self.replaced_predecessors.clone());
-            ensemble.find_passed_files(
-                &self.client.known_numbering(),
-                &mut records,
-                self.client.supports_overlays(),
-            )?;
+            ensemble.find_passed_files(&self.client.known_numbering(), &mut records)?;
             ensemble.find_saved_files()?;
         }
         let selected_tasks = select_rows(ensemble, submit, &tasks, arguments_digest, self.command);
@@ -119,9 +115,6 @@ impl Retry<'_> {
             run.and_then(|part| warn_of_mixed_inputs(records.state(), part, selected_tasks.len()))
         {
             self.command.warn(warning);
-        }
-        if !self.client.stores_submits() {
-            records.submitted.note_retried(&self.client.known_numbering(), &selected_tasks)?;
         }
         Ok(sent)
     }

@@ -48,36 +48,34 @@ pub struct ChangedDrains {
 }
 
 impl PlaceArgs {
-    /// Applies the change. Returns `None` if the master is too old to support drains.
+    /// Applies the change.
     pub fn change(
         &self,
         change: DrainChange,
         windows: Vec<DrainWindow>,
-    ) -> Result<Option<ChangedDrains>, CommandError> {
+    ) -> Result<ChangedDrains, CommandError> {
         if let Some(dir) = self.foreman_dir()? {
             // The ID is a placeholder, because a site-wide drain belongs to no master.
             let master = MasterId(0);
-            return self.change_at_foreman(&dir, &Drains { master, change, windows }).map(Some);
+            return self.change_at_foreman(&dir, &Drains { master, change, windows });
         }
         // The master of an active `muster run` can be selected too.
         let master = self.master.with_runs();
         let project = master.name()?;
         master.with_client(async |client| {
             let adds_drain = change == DrainChange::Add && !windows.is_empty();
-            let Some(windows) = client.drain(change, windows).await? else {
-                return Ok(None);
-            };
+            let windows = client.drain(change, windows).await?;
             if adds_drain && let Ok(status) = client.status().await {
                 warn_of_unreachable_sites(&status, "tasks");
             }
-            Ok(Some(ChangedDrains {
+            Ok(ChangedDrains {
                 windows,
                 known_names: known_names(client).await,
                 drained_by_sites: drained_by_sites(client).await,
                 scope_message: format!(
                     "This covers the project {project} only. For all projects, run `muster drain --site SITE` on the host of the site's foreman."
                 ),
-            }))
+            })
         })
     }
 
