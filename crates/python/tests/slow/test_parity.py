@@ -124,7 +124,9 @@ def expected_outcome(job, step, shell, front_end):
             files[f"{name}.tN"] = files[name]
             files[name] = text
     started = sorted(job.ledger_entry(sample) for sample in step.starting)
-    return Outcome(status=1 if step.failing or is_kept_apart and step.conflict == "clash" else 0, started=started, files=files, warnings=warnings)
+    return Outcome(
+        status=1 if step.failing or is_kept_apart and step.conflict == "clash" else 0, started=started, files=files, warnings=warnings
+    )
 
 
 def check_records(job, step, front_ends):
