@@ -59,7 +59,7 @@ fn redelivery_after_restore_keeps_newer_files() {
         let owner = hosts.host("owner");
         let mut master = owner.start("p", "master --project p");
         let write = |text| sh(&format!("echo {text} > result; echo same > same"));
-        let outputs = "--output result --output same --";
+        let outputs = "--sandbox --output result --output same --";
         let first = Running::start(owner.muster(format!("{submit} {outputs} {}", write("old"))));
         until_true("the task is there", SOON, || {
             owner.status("p").unwrap()["tasks"]["submitted"] == 1

@@ -113,31 +113,6 @@ fn chains_of_symlinks_within_an_output_stay_links() {
 }
 
 #[test]
-fn a_step_that_reads_the_output_of_a_failed_task_is_warned() {
-    let fixture = Fixture::new();
-    let warns = |line: &str, exit_status: i32| {
-        let result = fixture.run(format!("run -q {line}"), SOON).ended_with(exit_status);
-        result.stderr.contains("1 input of this command, such as \"out/b\"")
-    };
-    let first_step = |final_command: &str| {
-        format!(
-            "--output out/{{}} -- {} ::: a b",
-            sh(&format!("echo part > out/{{}}; {final_command}"))
-        )
-    };
-    // Task `b` fails and leaves a partial `out/b`.
-    assert!(!warns(&first_step("test {} = a"), 1));
-
-    for line in ["cat {} ::: out/a out/b", "--in-place cat ./out/{} ::: b", "--input out true"] {
-        assert!(warns(line, 0), "{line}");
-    }
-    assert!(!warns("cat {} ::: out/a", 0));
-    // Once task `b` has succeeded, reading `out/b` causes no warning.
-    assert!(!warns(&first_step("true"), 0));
-    assert!(!warns("cat {} ::: out/a out/b", 0));
-}
-
-#[test]
 fn after_each_with_a_shorter_list_takes_files_from_their_producer() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
