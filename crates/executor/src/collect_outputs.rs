@@ -76,6 +76,11 @@ pub(super) fn collect(
     saved: &mut Option<SavedFiles>,
 ) -> Result<CollectedOutputs, ExitReason> {
     let has_succeeded = *reason == ExitReason::Exited(0);
+    let applies = |output: &&OutputFile| match output.when {
+        ReturnWhen::Always => true,
+        ReturnWhen::Success => has_succeeded,
+        ReturnWhen::Failure | ReturnWhen::Checkpoint => !has_succeeded,
+    };
     let mut collector = Collector {
         sources,
         // A client on this host can pick outputs up from `direct_dir` instead of the store. It does
@@ -84,6 +89,10 @@ pub(super) fn collect(
         direct_dir: (execution.direct_dir())
             .filter(|_| has_succeeded && execution.checkpoint.is_none()),
         excluded: ExcludedPaths::new(&execution.excluded_paths),
+        only_for_failures: (execution.outputs.iter())
+            .filter(|output| has_succeeded && !applies(output) && !output.is_whole_directory())
+            .map(|output| PathPattern::new(output.name.as_str()))
+            .collect(),
         directory_mode: directory_mode(execution),
         bytes_left: execution.output_bytes_max,
         search_steps_left: SEARCH_STEPS_MAX,
@@ -97,11 +106,6 @@ pub(super) fn collect(
         unsearched_links: Vec::new(),
         unchanged_inputs: Vec::new(),
         pack: OutputPack::new(sources.slot),
-    };
-    let applies = |output: &&OutputFile| match output.when {
-        ReturnWhen::Always => true,
-        ReturnWhen::Success => has_succeeded,
-        ReturnWhen::Failure | ReturnWhen::Checkpoint => !has_succeeded,
     };
     for output in execution.outputs.iter().filter(applies) {
         let need = glob::effective_need(output);
@@ -168,6 +172,8 @@ struct Collector<'a> {
     direct_dir: Option<&'a Path>,
     /// The paths that are excluded from `--output .`.
     excluded: ExcludedPaths,
+    /// After a success, the outputs that only a failure returns. `--output .` leaves them out too.
+    only_for_failures: Vec<PathPattern>,
     /// The mode of a new directory, which the user gets without an entry in the pack.
     directory_mode: Mode,
     bytes_left: u64,
@@ -427,7 +433,12 @@ impl Collector<'_> {
                 "" => file_name,
                 _ => format!("{parent}/{file_name}"),
             };
-            if output.is_whole_directory() && (is_tool_directory || self.excluded.covers(&path)) {
+            let is_left_out = || {
+                is_tool_directory
+                    || self.excluded.covers(&path)
+                    || self.only_for_failures.iter().any(|pattern| pattern.covers(&path))
+            };
+            if output.is_whole_directory() && is_left_out() {
                 continue;
             }
             let Ok(name) = RelPath::new(&path) else {

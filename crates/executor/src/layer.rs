@@ -107,6 +107,6 @@ fn remove_layer(slot: BorrowedFd<'_>) -> io::Result<()> {
 }
 
 /// Name of the overlay's upper directory, within the slot.
-const LAYER_DIR: &CStr = c"layer";
+pub(super) const LAYER_DIR: &CStr = c"layer";
 /// Name of the overlay's `workdir`, within the slot.
-const LAYER_WORK_DIR: &CStr = c"layer-work";
+pub(super) const LAYER_WORK_DIR: &CStr = c"layer-work";

@@ -72,6 +72,7 @@ mod line_shell;
 mod live_output;
 mod message;
 mod orphan_guard;
+mod outside_writes;
 mod pack;
 mod pipelines;
 mod place_inputs;

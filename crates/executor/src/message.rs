@@ -435,6 +435,8 @@ pub enum MissingReason {
     Unreadable,
     /// The output has a name that cannot be transferred.
     BadName,
+    /// The file is above the working directory, from where nothing is returned.
+    Outside,
 }
 
 /// Appends `message` to `out` as a frame.

@@ -127,6 +127,11 @@ impl Sandbox {
         format!("{}{}", self.path, level_suffix.repeat(self.work_depth))
     }
 
+    /// The depth of the working directory below the sandbox root.
+    pub fn work_depth(&self) -> usize {
+        self.work_depth
+    }
+
     /// The descriptor of the working directory.
     pub fn dir(&self) -> BorrowedFd<'_> {
         self.work_dir.as_fd()
@@ -352,7 +357,9 @@ impl Sandbox {
         self.reset_directory()?;
         self.store_links.release();
         self.reset_temp()?;
-        self.remove_stray_entries()?;
+        for name in self.list_stray_entries()? {
+            remove_tree::remove_at(self.slot.as_fd(), &name)?;
+        }
         let bytes = self.copies_bytes();
         if bytes > 0 && free_bytes(self.slot.as_fd())? < bytes {
             // Free space is scarce, so keep no copies.
@@ -397,12 +404,12 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Removes stray entries that the task has created in the slot's directory.
-    fn remove_stray_entries(&mut self) -> io::Result<()> {
-        if self.clean_slot.is_valid(self.slot.as_fd(), c"") {
-            return Ok(());
-        }
+    /// Returns the entries of the slot's directory that do not stay for the next task.
+    pub(super) fn list_stray_entries(&mut self) -> io::Result<Vec<CString>> {
         let mut stray_entries = Vec::new();
+        if self.clean_slot.is_valid(self.slot.as_fd(), c"") {
+            return Ok(stray_entries);
+        }
         remove_tree::read_entries(self.slot.as_fd(), &mut self.buffer, |name, _| {
             let is_expected = [SANDBOX_DIR, TEMP_DIR, STDOUT_FILE, STDERR_FILE].contains(&name)
                 || self.spares.contains(name);
@@ -414,8 +421,7 @@ impl Sandbox {
         if stray_entries.is_empty() {
             self.clean_slot.set(self.slot.as_fd(), c"");
         }
-        let mut stray_entries = stray_entries.iter();
-        stray_entries.try_for_each(|name| remove_tree::remove_at(self.slot.as_fd(), name))
+        Ok(stray_entries)
     }
 
     /// Empties the sandbox.

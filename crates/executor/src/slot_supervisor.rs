@@ -49,7 +49,7 @@ use super::io_counter::IoCounter;
 use super::kept_sandboxes::keep_sandbox;
 use super::message::{
     Confinement, Decoder, EXECUTIONS_QUEUED_MAX, ExecutionSpec, ExitReason, FinishedExecution,
-    FromSupervisor, SharedSpec, ToSupervisor, encode,
+    FromSupervisor, MissingOutput, MissingReason, SharedSpec, ToSupervisor, encode,
 };
 use super::orphan_guard::OrphanGuard;
 use super::result_log::ResultLog;
@@ -514,6 +514,9 @@ impl<'a> SlotSupervisor<'a> {
         checkpoint_files: &mut Option<SavedFiles>,
     ) -> io::Result<()> {
         self.sandbox.find_changes(execution);
+        let returns_everything = finished.reason == ExitReason::Exited(0)
+            && execution.outputs.iter().any(|output| output.is_whole_directory());
+        let outside = returns_everything.then(|| self.sandbox.find_outside_write()).flatten();
         let slot = self.sandbox.slot()?;
         let sources = OutputSources {
             store: &self.store,
@@ -529,6 +532,8 @@ impl<'a> SlotSupervisor<'a> {
                 finished.outputs = collected.outputs;
                 finished.dropped_files = collected.dropped;
                 finished.missing = collected.missing;
+                let reason = MissingReason::Outside;
+                finished.missing.extend(outside.map(|name| MissingOutput { name, reason }));
             }
             Err(reason) => finished.reason = reason,
         }

@@ -22,6 +22,9 @@ use super::message::{Confinement, ExecutionSpec, ExitReason};
 use super::software::{Software, image_environment};
 use super::sys::{self, ProcessSettings};
 
+/// The file in the slot's directory that holds the current task's time limit.
+pub(super) const LIMIT_FILE_NAME: &str = "time-limit";
+
 /// Starts the programs of one worker slot, one at a time. As with `vfork`, the child process shares
 /// this process's memory until it calls `execve`, so no page tables are copied.
 pub(super) struct ProgramStarter {
@@ -169,8 +172,8 @@ impl ProgramStarter {
         limit: Option<Span>,
     ) -> Option<PathBuf> {
         execution.user_variables().find(|(name, _)| name == BATCH_JOB)?;
-        let path = self.slot_dir.join("time-limit");
-        let new_path = self.slot_dir.join("time-limit.new");
+        let path = self.slot_dir.join(LIMIT_FILE_NAME);
+        let new_path = path.with_extension("new");
         let seconds = limit.map(|limit| (limit.0 / 1_000_000).to_string()).unwrap_or_default();
         fs::write(&new_path, seconds).and_then(|()| fs::rename(new_path, &path)).ok()?;
         Some(path)

@@ -213,6 +213,7 @@ impl RunResult {
                 Failure::InputMissing(name)
                 | Failure::OutputMissing(name)
                 | Failure::OutputUnchanged(name)
+                | Failure::WroteOutside(name)
                 | Failure::NoCheckpoint(name)
                 | Failure::OutputGone(_, name),
             ) => name.as_str().len(),
@@ -374,6 +375,8 @@ pub enum Failure {
     NotStored(Box<DataPlace>, crate::wire::WriteFailure),
     /// Two attempts may have written to the user's directory at the same time.
     Overlapped,
+    /// The task was to return all files that it writes, and wrote this one above its directory.
+    WroteOutside(RelPath),
 }
 
 /// The reason why an archive is not unpacked.

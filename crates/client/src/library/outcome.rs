@@ -183,6 +183,7 @@ impl TaskFailure {
                 }
                 Failure::OutputMissing(_)
                 | Failure::OutputUnchanged(_)
+                | Failure::WroteOutside(_)
                 | Failure::NotStored(..) => FailureKind::OutputMissing,
                 Failure::Dependency(_) => FailureKind::Dependency,
                 Failure::Cancelled => FailureKind::Cancelled,

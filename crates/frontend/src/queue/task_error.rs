@@ -46,7 +46,7 @@ impl TaskError {
                 Failure::OutputGone(OWN_OUTPUT, _) => "not_brought",
                 Failure::InputMissing(_) | Failure::OutputGone(..) => "input_missing",
                 Failure::OutputMissing(_) | Failure::OutputUnchanged(_) => "output_missing",
-                Failure::NotStored(..) => "not_brought",
+                Failure::NotStored(..) | Failure::WroteOutside(_) => "not_brought",
                 Failure::Dependency(_) => "dependency",
                 Failure::TooMuchOutput => "too_much_output",
                 Failure::Overlapped | Failure::LostTooOften => "lost_too_often",
@@ -133,6 +133,7 @@ fn detail_of(failure: &Failure) -> String {
         Failure::InputMissing(name)
         | Failure::OutputMissing(name)
         | Failure::OutputUnchanged(name) => name.to_string(),
+        Failure::WroteOutside(name) => format!("{name}, which is outside the task's directory"),
         Failure::NotStored(destination, reason) => format!("{destination}: {reason}"),
         Failure::OutputGone(_, name) => format!("{name}, which the master does not have any more"),
         Failure::NoCheckpoint(name) => format!("its checkpoint {name} does not change"),

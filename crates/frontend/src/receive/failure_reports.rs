@@ -198,6 +198,7 @@ impl Cause {
             Failure::OutputGone(OWN_OUTPUT, _) => Cause::LostOutput,
             Failure::InputMissing(_)
             | Failure::OutputUnchanged(_)
+            | Failure::WroteOutside(_)
             | Failure::OutputGone(..)
             | Failure::NoCheckpoint(_)
             | Failure::Dependency(_)

@@ -142,7 +142,10 @@ fn result_and_status(error: Option<&TaskError>, is_output_missing: bool) -> (i32
         Some(TaskError::Failed(Failure::Signal(signal))) => (SIGNAL, *signal),
         Some(TaskError::Failed(Failure::OutputGone(OWN_OUTPUT, _))) => (OUTPUT_TRANSFER_ERROR, 0),
         Some(TaskError::Failed(
-            Failure::OutputMissing(_) | Failure::OutputUnchanged(_) | Failure::NotStored(..),
+            Failure::OutputMissing(_)
+            | Failure::OutputUnchanged(_)
+            | Failure::NotStored(..)
+            | Failure::WroteOutside(_),
         )) => (OUTPUT_MISSING, 0),
         Some(
             TaskError::Failed(

@@ -479,6 +479,7 @@ fn missing_output(missing: &MissingOutput) -> Failure {
     let name = printable_path(&missing.name);
     match missing.reason {
         MissingReason::Unchanged => Failure::OutputUnchanged(name),
+        MissingReason::Outside => Failure::WroteOutside(name),
         MissingReason::Absent
         | MissingReason::Link
         | MissingReason::SpecialFile

@@ -107,6 +107,10 @@ pub fn describe_cause(failure: &Failure) -> String {
             "did not write its output {}, which existed before the task started",
             display_path(name)
         ),
+        Failure::WroteOutside(name) => format!(
+            "wrote {}, which is outside its directory and cannot be returned",
+            display_path(name)
+        ),
         Failure::NoInterpreter(line) if has_windows_line_end(line) => format!(
             "could not start: the script has Windows line endings (CRLF), so its #! line names the \
              interpreter {line}"
@@ -156,6 +160,9 @@ fn with_advice(cause: String, failure: &Failure) -> String {
         Failure::OutputGone(OWN_OUTPUT, _) => "run the task again",
         Failure::OutputGone(..) => "if you have the file, send it with --input",
         Failure::NoCheckpoint(_) => "--checkpoint must name the files that the program saves",
+        Failure::WroteOutside(_) => {
+            "start from a directory that holds the file, or name the results with --output"
+        }
         Failure::OutputUnchanged(_) => "--allow-unchanged accepts such an output",
         Failure::NoInterpreter(line) if has_windows_line_end(line) => {
             "convert the script with dos2unix"

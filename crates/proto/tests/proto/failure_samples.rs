@@ -48,6 +48,7 @@ pub fn failures() -> Vec<Failure> {
         | Failure::DirectoryFull
         | Failure::NotStored(..)
         | Failure::Overlapped
+        | Failure::WroteOutside(_)
         | Failure::OutlastsJobs(_)
         | Failure::Dependency(_) => None,
     };

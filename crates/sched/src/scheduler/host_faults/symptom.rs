@@ -45,6 +45,7 @@ pub(super) fn symptom_of_failure(failure: &Failure) -> Symptom {
         | Failure::NoRoom(_)
         | Failure::DirectoryFull
         | Failure::Overlapped
+        | Failure::WroteOutside(_)
         | Failure::NotStored(..)
         | Failure::OutlastsJobs(_) => Symptom::Unrelated,
     }
