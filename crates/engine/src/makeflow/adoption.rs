@@ -155,7 +155,7 @@ impl Engine<'_> {
         // From now on, calls fail if the master loses any of these tasks.
         client.rely_on(&logged_ids);
         // Ask which of the logged tasks still have an outcome to deliver.
-        let pending = client.pending(&logged_ids).await?.unwrap_or(logged_ids);
+        let pending = client.pending(&logged_ids).await?;
         let adopted = self.choose_tasks_to_adopt(logged, &numbering, &pending)?;
         self.replace_logged_tasks(logged, &adopted)?;
         let adopted_ids: TaskSet =

@@ -261,7 +261,7 @@ impl Engine<'_> {
                 .filter_map(|(number, task)| Some((identify(task, &numbering)?.task, number)))
                 .collect();
             let tasks: TaskSet = rules.keys().map(|task| (*task, *task)).collect();
-            let states = client.durable_states(&tasks).await?.unwrap_or_default();
+            let states = client.task_states(&tasks).await?;
             client.close().await;
             let changed = states.iter().filter(|state| state.changed != ChangedOutputs::None);
             let changed =

@@ -88,7 +88,7 @@ impl KeyedSubmit {
         // Each `run` is a range of consecutive task ids with consecutive rows.
         let runs = client.submit_by_key(key).await?.map(|record| record.runs).unwrap_or_default();
         let tasks: TaskSet = runs.iter().map(|run| run.range()).collect();
-        let states = client.durable_states(&tasks).await?.unwrap_or_default();
+        let states = client.task_states(&tasks).await?;
         // Look digests up by row, because a task resubmitted by `muster retry` keeps its row but
         // has no digest.
         let digests = runs.iter().filter(|run| run.digest != 0).map(|run| (run.row, run.digest));

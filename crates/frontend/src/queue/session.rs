@@ -114,7 +114,7 @@ impl QueueSession<'_> {
         // application restarted. Resume the tasks whose outcomes are undelivered.
         if !is_shared {
             let all_tasks = TaskSet::from_iter([(TaskId(1), numbering.last_used)]);
-            let pending = client.pending(&all_tasks).await?.unwrap_or_default();
+            let pending = client.pending(&all_tasks).await?;
             let entries;
             (progress.log, entries) =
                 SubmissionLog::open(parts.submission_log.as_deref(), &pending)?;

@@ -43,7 +43,7 @@ impl InputBudget {
         client.release_files().await;
         while !self.submitted.is_empty() {
             tokio::time::sleep(GROUP_POLL_INTERVAL).await;
-            self.submitted = client.pending(&self.submitted).await?.unwrap_or_default();
+            self.submitted = client.pending(&self.submitted).await?;
         }
         let rows = UnsentRows { template, tasks, paths: &self.paths };
         let groups = self.groups.get_or_insert_default();

@@ -29,7 +29,7 @@ pub async fn confirm_others(
     let numbering = client.numbering().await?;
     let issued = all.iter().flat_map(|range| numbering.issued_in(*range));
     let issued: TaskSet = issued.map(|issued| issued.range()).collect();
-    let states = client.durable_states(&issued).await?.unwrap_or_default();
+    let states = client.task_states(&issued).await?;
     let unfinished = states.iter().filter(|tasks| tasks.state == KnownState::Open);
     let [own_tasks, other_tasks] = [true, false].map(|is_own| {
         Vec::from_iter(

@@ -114,10 +114,7 @@ async fn update_and_record(client: &Client, request: UpdateTasks) -> Result<Upda
     let changes = request.changes.clone();
     let mut states = Vec::new();
     if changes != TaskChanges::default() {
-        states = client
-            .durable_states(&request.ranges.iter().copied().collect())
-            .await?
-            .unwrap_or_default();
+        states = client.task_states(&request.ranges.iter().copied().collect()).await?;
         states.retain(|entry| entry.state == KnownState::Open && entry.is_own);
     }
     let updated = client.update(request).await?;

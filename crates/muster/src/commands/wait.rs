@@ -134,19 +134,13 @@ async fn discard(
     let tasks: TaskSet = issued.map(|issued| issued.range()).collect();
     // Make the following calls fail if the master loses these tasks in the meantime.
     client.rely_on(&tasks);
-    let (states, reports_delivery) = match client.durable_states(&tasks).await? {
-        Some(states) => (states, true),
-        None => (client.task_states(&tasks).await?, false),
-    };
+    let states = client.task_states(&tasks).await?;
     note_results_of_others(client, &states, people);
     let mut discarded = TaskSet::default();
-    for entry in states.iter().filter(|entry| people.include(entry)) {
-        // If the master does not report which results are undelivered, mark every finished task.
-        if entry.is_undelivered || !reports_delivery && entry.state != KnownState::Open {
-            let ended: Vec<TaskId> = tasks_of(entry.range).collect();
-            client.mark_delivered(&ended).await?;
-            discarded.extend(to_ranges(ended));
-        }
+    for entry in states.iter().filter(|entry| entry.is_undelivered && people.include(entry)) {
+        let ended: Vec<TaskId> = tasks_of(entry.range).collect();
+        client.mark_delivered(&ended).await?;
+        discarded.extend(to_ranges(ended));
     }
     client.release_calls(&tasks).await?;
     let index = SubmittedTasks::read(numbering.master)?;

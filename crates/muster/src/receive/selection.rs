@@ -115,31 +115,28 @@ impl WaitSelection {
             selection.must_succeed.insert(retry);
             selection.last_known = retry;
         }
-        // If the master cannot report these states, `pending` is `None` and every selected result
-        // is requested.
-        let states = client.durable_states(&selection.must_succeed).await?;
-        let mut pending = states.as_deref().map(|states| pending_tasks(states, people));
-        if let Some(pending) = &mut pending {
-            let calls = client.find_calls(pending).await?;
-            if !calls.is_empty() {
-                eprintln!(
-                    " {}: function calls, whose results only their script can receive; `muster wait --discard {}` removes abandoned results",
-                    calls.describe(),
-                    calls.to_selector()
-                );
-                *pending = pending.difference(&calls);
-            }
+        let states = client.task_states(&selection.must_succeed).await?;
+        let mut pending = pending_tasks(&states, people);
+        let calls = client.find_calls(&pending).await?;
+        if !calls.is_empty() {
+            eprintln!(
+                " {}: function calls, whose results only their script can receive; `muster wait --discard {}` removes abandoned results",
+                calls.describe(),
+                calls.to_selector()
+            );
+            pending = pending.difference(&calls);
         }
-        let unsuccessful = (states.iter().flatten())
+        let unsuccessful = states
+            .iter()
             .filter(|entry| matches!(entry.state, KnownState::Failed | KnownState::Cancelled));
         let unsuccessful: TaskSet = unsuccessful.map(|entry| entry.range).collect();
         if matches!(TaskSelector::parse(text), Ok(TaskSelector::All)) {
-            note_results_of_others(client, &states.unwrap_or_default(), people);
-            selection.to_download = pending.clone().unwrap_or(selection.must_succeed);
-            selection.must_succeed = pending.unwrap_or_default();
+            note_results_of_others(client, &states, people);
+            selection.to_download = pending.clone();
+            selection.must_succeed = pending;
             selection.scope = Scope::All;
         } else if client.user().role.may_submit() {
-            selection.to_download = pending.unwrap_or_else(|| selection.must_succeed.clone());
+            selection.to_download = pending;
         }
         selection.unsuccessful = unsuccessful.intersection(&selection.must_succeed);
         // Fail the wait if the master loses any of these tasks.
@@ -215,8 +212,8 @@ pub(super) async fn find_pending(
     tasks: &TaskSet,
     people: People,
 ) -> Result<TaskSet, CommandError> {
-    let states = client.durable_states(tasks).await?;
-    let pending = states.map_or_else(|| tasks.clone(), |states| pending_tasks(&states, people));
+    let states = client.task_states(tasks).await?;
+    let pending = pending_tasks(&states, people);
     Ok(pending.difference(&client.find_calls(&pending).await?))
 }
 

@@ -199,7 +199,7 @@ impl<'a> OutcomeWatch<'a> {
     /// Asks the master which of the subscribed tasks are taken.
     async fn find_taken(&mut self) -> Result<WatchedOutcomes, ClientError> {
         let reply = timeout(CHECK_TIMEOUT, self.client.pending(&self.subscribed)).await;
-        let pending = reply.unwrap_or(Ok(None))?;
+        let pending = reply.ok().transpose()?;
         // Outcomes that were sent before the reply are already queued, and must be handled first.
         if self.stream.iter().any(|stream| !stream.receiver.is_empty()) {
             return Ok(WatchedOutcomes::default());

@@ -70,8 +70,8 @@ pub(super) enum ReplySender {
     /// The issued task numbers and the queue's size limits; `None` if the master does not report
     /// them.
     Queue(oneshot::Sender<Option<QueueInfo>>),
-    /// The states of tasks; `None` if the master does not report them.
-    States(oneshot::Sender<Option<Vec<StateRange>>>),
+    /// The states of tasks.
+    States(oneshot::Sender<Vec<StateRange>>),
     /// The record of a submit; `None` if the master does not know the submit.
     Submit(oneshot::Sender<Option<SubmitRecord>>),
     /// The answer to the `Inspect` query with this id.
@@ -297,9 +297,6 @@ impl Session {
             SessionRequest::Frame(_, ReplySender::Queue(sender)) if !self.reports_numbering() => {
                 sender.send(None).ok();
             }
-            SessionRequest::Frame(_, ReplySender::States(sender)) if !self.reports_numbering() => {
-                sender.send(None).ok();
-            }
             SessionRequest::Frame(_, ReplySender::Submit(sender)) if !self.reports_numbering() => {
                 sender.send(None).ok();
             }
@@ -373,7 +370,7 @@ impl Session {
     fn answer_states(&mut self, ranges: Vec<StateRange>) {
         let is_states = |reply: &ReplySender| matches!(reply, ReplySender::States(_));
         if let Some(ReplySender::States(sender)) = self.take_reply(is_states) {
-            sender.send(Some(ranges)).ok();
+            sender.send(ranges).ok();
         }
     }
 

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::logs::task_record::TaskRecord;
-use muster_proto::logs::task_record::TaskState;
 use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::{
@@ -58,19 +57,12 @@ impl Client {
         self.identity.record_used_tasks(tasks.ranges().next_back().as_slice());
     }
 
-    /// Returns the states of issued `tasks` as recorded in the master's journal, in order. Returns
-    /// `None` if the master's release does not report them.
-    pub async fn durable_states(
-        &self,
-        tasks: &TaskSet,
-    ) -> Result<Option<Vec<StateRange>>, ClientError> {
+    /// Returns the states of issued `tasks` as recorded in the master's journal, in order.
+    pub async fn task_states(&self, tasks: &TaskSet) -> Result<Vec<StateRange>, ClientError> {
         let mut states = Vec::new();
         let mut next_range = remaining_range(tasks, TaskId(0));
         while let Some(range) = next_range {
-            let reply = self.request(QueryStates { range }.into(), ReplySender::States);
-            let Some(page) = reply.await? else {
-                return Ok(None);
-            };
+            let page = self.request(QueryStates { range }.into(), ReplySender::States).await?;
             // Continue after the page's last task. The `max` ensures that the loop advances.
             next_range =
                 page.last().and_then(|last| remaining_range(tasks, last.range.1.max(range.0)));
@@ -80,63 +72,18 @@ impl Client {
                 }
             }
         }
-        Ok(Some(states))
-    }
-
-    /// Returns the states of `tasks`, in order. For wire version 8 or earlier, the states come from
-    /// the master's event log, and every task is reported as delivered and as belonging to this
-    /// user.
-    pub async fn task_states(&self, tasks: &TaskSet) -> Result<Vec<StateRange>, ClientError> {
-        if let Some(states) = self.durable_states(tasks).await? {
-            return Ok(states);
-        }
-        let mut states = Vec::new();
-        let mut add_states = |range, state| {
-            let is_undelivered = false;
-            let is_own = true;
-            for range in tasks.present_in(range) {
-                StateRange {
-                    range,
-                    state,
-                    is_undelivered,
-                    changed: muster_proto::wire::ChangedOutputs::None,
-                    is_own,
-                }
-                .append_to(&mut states);
-            }
-        };
-        let mut last_seen = TaskId(0);
-        while let Some((first, last)) = remaining_range(tasks, last_seen) {
-            let mut page = self.list_tasks(first, last).await?.unwrap_or_default();
-            page.retain(|record| (first..=last).contains(&record.task));
-            if page.is_empty() {
-                add_states((first, last), KnownState::Forgotten);
-                break;
-            }
-            // A task that the list skips is one that the master has forgotten.
-            for record in page {
-                add_states(
-                    (TaskId(last_seen.0 + 1), TaskId(record.task.0 - 1)),
-                    KnownState::Forgotten,
-                );
-                add_states((record.task, record.task), known_state(record.state));
-                last_seen = record.task;
-            }
-        }
         Ok(states)
     }
 
-    /// Returns the `tasks` that are unfinished or have undelivered outcomes, or `None` if the
-    /// master's release does not report this.
-    pub async fn pending(&self, tasks: &TaskSet) -> Result<Option<TaskSet>, ClientError> {
+    /// Returns the `tasks` that are unfinished or have undelivered outcomes.
+    pub async fn pending(&self, tasks: &TaskSet) -> Result<TaskSet, ClientError> {
         let is_pending =
             |entry: &StateRange| entry.is_undelivered || entry.state == KnownState::Open;
-        let states = self.durable_states(tasks).await?;
-        Ok(states
-            .map(|states| states.into_iter().filter(is_pending).map(|entry| entry.range).collect()))
+        let states = self.task_states(tasks).await?;
+        Ok(states.into_iter().filter(is_pending).map(|entry| entry.range).collect())
     }
 
-    /// Visits the master's records of `tasks`, in order. A master of wire version 1 has none.
+    /// Visits the master's records of `tasks`, in order.
     pub async fn visit_tasks(
         &self,
         tasks: &TaskSet,
@@ -208,13 +155,4 @@ fn remaining_range(tasks: &TaskSet, last_seen: TaskId) -> Option<TaskRange> {
     let (_, last) = tasks.ranges().next_back()?;
     let (first, _) = tasks.present_in((TaskId(last_seen.0.checked_add(1)?), last)).next()?;
     Some((first, last))
-}
-
-fn known_state(state: TaskState) -> KnownState {
-    match state {
-        TaskState::Waiting | TaskState::Running => KnownState::Open,
-        TaskState::Done => KnownState::Done,
-        TaskState::Failed => KnownState::Failed,
-        TaskState::Cancelled => KnownState::Cancelled,
-    }
 }

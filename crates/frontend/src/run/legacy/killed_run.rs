@@ -43,10 +43,7 @@ pub(crate) async fn find_open_tasks(
     let mut matched =
         BTreeMap::from_iter(resume_file_tasks.into_iter().map(|(task, position)| (position, task)));
     let row_ranges = client.submit_by_key(key).await?.map(|submit| submit.runs).unwrap_or_default();
-    let mut unmatched = client
-        .pending(&row_ranges.iter().map(RowRange::range).collect())
-        .await?
-        .unwrap_or_default();
+    let mut unmatched = client.pending(&row_ranges.iter().map(RowRange::range).collect()).await?;
     if unmatched.is_empty() {
         return Ok(KilledRunTasks { matched, unmatched });
     }

@@ -84,9 +84,8 @@ impl ResumeFile {
         }
         // Drop tasks whose results another command has collected, so that they run again.
         let tasks = matches.iter().map(|(task, _)| (*task, *task)).collect();
-        if let Some(pending) = client.pending(&tasks).await? {
-            matches.retain(|(task, _)| pending.contains(*task));
-        }
+        let pending = client.pending(&tasks).await?;
+        matches.retain(|(task, _)| pending.contains(*task));
         Ok(matches)
     }
 

@@ -201,7 +201,7 @@ impl RetrySelection {
         // Old successes are missing too, but the user has not named them.
         let is_named =
             filter.state().is_some() || !filter.is_by_state() && filter.category().is_none();
-        let mut states = client.durable_states(&without_record).await?.unwrap_or_default();
+        let mut states = client.task_states(&without_record).await?;
         states.retain(|entry| {
             is_named || filter.category().is_some() && entry.state != KnownState::Done
         });
