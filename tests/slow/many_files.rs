@@ -34,8 +34,10 @@ fn only_tasks_whose_copies_would_exceed_the_cache_get_a_user_namespace() {
         let large = run("--input data");
         let small = run("--input data/1");
 
-        // The options only decide about user namespaces, so a root worker mounts in every case.
-        let mounts = if expects_overlay || is_root { "1\n" } else { "0\n" };
+        // The options only decide about user namespaces, which root does not need. A slot copies a
+        // directory for which the cache has space.
+        let is_mounted = (expects_overlay || is_root) && options.contains("--cache 2M");
+        let mounts = if is_mounted { "1\n" } else { "0\n" };
         assert_eq!([&large.stdout, &small.stdout], [mounts, "0\n"], "{options}");
         let has_overlay_hint = |result: &RunResult| result.stderr.contains("--overlay never");
         assert_eq!(has_overlay_hint(&large), expects_overlay && !is_root, "{options}: {large:?}");

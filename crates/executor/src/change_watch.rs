@@ -121,8 +121,12 @@ pub(super) fn hides_mapped_writes(dir: BorrowedFd<'_>) -> bool {
 /// the user's other programs.
 static WATCHES_MAX: LazyLock<usize> = LazyLock::new(|| {
     let limit = fs::read_to_string("/proc/sys/fs/inotify/max_user_watches").unwrap_or_default();
+    limit.trim().parse().unwrap_or(0) / (2 * *CPU_COUNT)
+});
+
+/// The number of the host's CPUs, including those on which this process may not run.
+pub(super) static CPU_COUNT: LazyLock<usize> = LazyLock::new(|| {
     let statistics = fs::read_to_string("/proc/stat").unwrap_or_default();
     // The first `cpu` line has the totals.
-    let cpus = statistics.lines().filter(|line| line.starts_with("cpu")).skip(1).count();
-    limit.trim().parse().unwrap_or(0) / (2 * cpus.max(1))
+    statistics.lines().filter(|line| line.starts_with("cpu")).skip(1).count().max(1)
 });

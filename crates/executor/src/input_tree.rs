@@ -97,14 +97,21 @@ impl ExecutionSpec {
 
     /// Returns the size of `trees` and the large files, or 0 if they do not justify an overlay.
     pub(super) fn shareable_bytes(&self, trees: &[InputTree<'_>]) -> u64 {
-        let files = self.inputs.iter().filter(|input| {
-            matches!(input.kind, InputKind::File(_)) && input.file.bytes > COPIED_BYTES_MAX
-        });
-        let bytes = total_bytes(&Vec::from_iter(files));
-        if !self.allows_overlay() || trees.is_empty() && bytes < LINKED_BYTES_MIN {
+        let bytes = self.linkable_bytes(|_| true);
+        if trees.is_empty() && bytes < LINKED_BYTES_MIN {
             return 0;
         }
         (trees.iter().map(InputTree::bytes)).fold(bytes, u64::saturating_add)
+    }
+
+    /// Returns the size of the large files that `is_counted` selects and an overlay could provide.
+    pub(super) fn linkable_bytes(&self, is_counted: impl Fn(&InputFile) -> bool) -> u64 {
+        let files = self.inputs.iter().filter(|input| {
+            matches!(input.kind, InputKind::File(_))
+                && input.file.bytes > COPIED_BYTES_MAX
+                && is_counted(input)
+        });
+        if self.allows_overlay() { total_bytes(&Vec::from_iter(files)) } else { 0 }
     }
 
     /// Returns the trees that can be shared through an overlay. An execution with checkpoints has
@@ -135,6 +142,6 @@ fn total_bytes(inputs: &[&InputFile]) -> u64 {
 const PACKED_BYTES_MIN: u64 = 512 << 10;
 /// The minimum size of large files for an overlay. A mount takes as long as copying several
 /// megabytes.
-const LINKED_BYTES_MIN: u64 = 16 << 20;
+pub(super) const LINKED_BYTES_MIN: u64 = 16 << 20;
 /// The maximum number of trees in an overlay, because each of them slows down the mount.
 const TREES_MAX: usize = 16;

@@ -24,12 +24,14 @@ use muster_store::remove_tree;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 
+use super::change_watch::CPU_COUNT;
+use super::input_tree::LINKED_BYTES_MIN;
 use super::layer::Mounts;
 use super::message::{ExecutionSpec, ExitReason};
 use super::place_overlays::{StagedOverlay, place_overlays};
 use super::reused_entries::Origin;
 use super::reused_inputs::{Placement, SandboxLayout, sandbox_failure};
-use super::sandbox::Sandbox;
+use super::sandbox::{Sandbox, free_bytes};
 use super::unpack::{DirectoryAttributes, Selection, UnpackError, Unpacked, Unpacker};
 use super::{collect_outputs, direct_files};
 
@@ -131,8 +133,9 @@ impl Sandbox {
         let layout = SandboxLayout::of(execution);
         let can_mount = self.mounts != Mounts::None;
         let trees = if can_mount { execution.shareable_trees() } else { Vec::new() };
-        let may_link = can_mount && execution.shareable_bytes(&trees) > 0;
-        let trees = self.open_trees(store, execution, &trees, layout)?;
+        let needs_sharing = can_mount && !self.can_afford_copy(execution.shareable_bytes(&trees));
+        let shared_trees = if needs_sharing { &trees[..] } else { &[] };
+        let trees = self.open_trees(store, execution, shared_trees, layout)?;
         let inputs = execution.inputs.iter().filter(|input| {
             input.kind != InputKind::Archive
                 || trees.iter().all(|tree| *tree.name != *input.name.as_bytes())
@@ -151,6 +154,10 @@ impl Sandbox {
                 }
             });
         self.prepare_for(execution, &reused, layout).map_err(sandbox_failure)?;
+        // A large file that only one task reads is not worth copying.
+        let is_new = |input: &InputFile| !self.staged.reused.has_file(input);
+        let may_link =
+            needs_sharing || can_mount && execution.linkable_bytes(is_new) >= LINKED_BYTES_MIN;
         let root = self.root.as_fd();
         let work = self.work_dir.as_fd();
         let placement = Placement { store, execution, inputs: &reused, root, work, may_link };
@@ -160,6 +167,16 @@ impl Sandbox {
             self.mount_layer(trees).map_err(sandbox_failure)?;
         }
         Ok(())
+    }
+
+    /// Returns whether every slot can have its own copy of inputs of this size. Such a copy is made
+    /// once, while an overlay costs each task several milliseconds.
+    fn can_afford_copy(&self, bytes: u64) -> bool {
+        let total_bytes = || bytes.saturating_mul(*CPU_COUNT as u64);
+        bytes == 0
+            || bytes <= SLOT_COPY_BYTES_MAX
+                && total_bytes() <= self.cache_bytes_max
+                && free_bytes(self.slot.as_fd()).is_ok_and(|free| total_bytes() <= free / 2)
     }
 
     /// Enters a sandbox in which all inputs are unchanged and have this `layout`.
@@ -562,6 +579,10 @@ pub(super) fn staging_failure(name: &RelPath, error: &io::Error) -> ExitReason {
     }
     ExitReason::StagingFailed { name: name.clone(), reason: error.to_string() }
 }
+
+/// The size above which the slots share inputs through an overlay, if they can mount one. It
+/// exceeds the largest directory that a task sees by default, with the headers of its archives.
+const SLOT_COPY_BYTES_MAX: u64 = 320 << 20;
 
 /// The maximum number of digests in `StoreLinks::copied`.
 const COPIED_MAX: usize = 1_024;

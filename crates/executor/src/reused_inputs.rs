@@ -91,6 +91,10 @@ impl ReusedInputs {
         self.files.iter().chain(self.archives.iter().map(|archive| &archive.input))
     }
 
+    pub fn has_file(&self, input: &InputFile) -> bool {
+        self.files.contains(input)
+    }
+
     pub fn has_links(&self) -> bool {
         self.entries.iter().any(|(_, entry)| entry.origin == Origin::Link)
     }

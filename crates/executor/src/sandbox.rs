@@ -10,8 +10,8 @@
 //!         layer/     the task's changes, if the overlay described below is mounted
 //! ```
 //!
-//! Copying large files and trees for each slot is slow. If the host allows it, they are instead
-//! made visible by an overlay mount on `box/` (see `layer.rs`).
+//! Inputs that are too large to copy for each slot, and large files that are new to the slot, are
+//! if possible made visible by an overlay mount on `box/` (see `layer.rs`).
 //!
 //! Between tasks, everything but the unchanged inputs is removed (see `reused_inputs.rs`). To avoid
 //! listing each directory after every task, an empty directory gets a `CleanMark`, which stays

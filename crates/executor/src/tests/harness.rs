@@ -82,7 +82,8 @@ impl World {
             store_dir: root.join("store"),
             confinement,
             user_namespace,
-            cache_bytes_max: 1 << 30,
+            // The slots cannot afford copies of large inputs, so they use overlays.
+            cache_bytes_max: 1 << 20,
         };
         let store = ContentStore::open(&config.store_dir).expect("the content store opens");
         let fork_server = ForkServer::start(fork_server, config).expect("the fork server starts");
