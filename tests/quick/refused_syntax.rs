@@ -9,7 +9,7 @@ fn u1_both_spellings_for_a_separate_operator_work() {
     let fixture = Fixture::new();
     let refused = bash(&fixture, "muster run echo \"it's\" {} '|' wc -c ::: 'a  b'").ended_with(2);
     let (_, advice) = refused.stderr.split_once("write the command as ").expect("advice");
-    let advice = advice.lines().next().unwrap_or_default();
+    let (advice, _) = advice.split_once(" [MU").expect("an error code");
     let spellings = advice.split_once(", or to pass the argument to the program, as ");
     let (for_shell, for_program) = spellings.expect("two spellings");
 

@@ -51,7 +51,7 @@ def test_files_that_the_command_names_go_along(federation: Federation, quiet) ->
         assert Path("s1.n").read_text() == "2\n"
 
 
-def test_the_warnings_about_files_name_options_that_work(federation: Federation) -> None:
+def test_a_map_sees_unnamed_files_and_returns_its_results(federation: Federation, quiet) -> None:
     for name, text in [
         ("ref.fa", ""),
         ("ref.fa.bwt", "1"),
@@ -60,16 +60,12 @@ def test_the_warnings_about_files_name_options_that_work(federation: Federation)
     ]:
         Path(name).write_text(text)
     command = "mkdir -p res; sh step.sh ref.fa {s}"
-    with pytest.warns(UserWarning) as caught:
-        federation.map(command, s=[1, 2]).check()
-    said = "\n".join(str(warning.message) for warning in caught)
-    assert 'inputs=["hidden.ini"]' in said and 'inputs=["ref.fa.*"]' in said and 'outputs=["res/*.txt"]' in said
-    assert {warning.filename for warning in caught} == {__file__}
+    results = federation.map(command, s=[1, 2]).check()
+    assert results[1].outputs["res/2.txt"].read_text() == Path("res/1.txt").read_text() == "12"
 
-    with warnings.catch_warnings():
-        warnings.simplefilter("error", UserWarning)
-        results = federation.map(command, s=[1, 2], inputs=["hidden.ini", "ref.fa.*"], outputs=["res/*.txt"]).check()
-    assert results[1].outputs["res/2.txt"].read_text() == "12"
+    federation.map(command, s=[3], sandbox=True).check()
+    federation.map(command, s=[4], inputs=["hidden.ini"]).check()
+    assert [Path(f"res/{s}.txt").read_text() for s in (3, 4)] == ["", "2"]
 
 
 def test_a_missing_program_is_reported_once(federation: Federation) -> None:

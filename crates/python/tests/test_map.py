@@ -12,11 +12,12 @@ from muster import Federation
 
 
 def test_there_is_a_task_for_each_combination(federation: Federation) -> None:
-    with pytest.warns(UserWarning, match="{other}"):
-        ensemble = federation.map("echo {x} {y} {#} {other} '{}' {", x=[1, 2], y=["a", "b c"])
+    with pytest.raises(TypeError, match="{other} is not a parameter"):
+        federation.map("echo {x} {other}", x=[1, 2])
+    ensemble = federation.map("echo {x} {y} {#} '{}' {", x=[1, 2], y=["a", "b c"])
     assert len(ensemble) == 4
     outs = [result.stdout for result in ensemble.results()]
-    assert outs == ["1 a 1 {other} 1 a {\n", "1 b c 2 {other} 1 b c {\n", "2 a 3 {other} 2 a {\n", "2 b c 4 {other} 2 b c {\n"]
+    assert outs == ["1 a 1 1 a {\n", "1 b c 2 1 b c {\n", "2 a 3 2 a {\n", "2 b c 4 2 b c {\n"]
     linked = federation.map(["/bin/echo", "{x}{y}"], x=[1, 2], y=[3, 4], link=True)
     assert [result.stdout for result in linked.check()] == ["13\n", "24\n"]
     cases = federation.map("echo {x}", cases=[{"x": "one"}, {"x": "two"}])
@@ -78,7 +79,7 @@ def test_values_stay_words_and_directories_go_along(federation: Federation) -> N
     Path("runs/one").mkdir(parents=True)
     Path("runs/one/data").write_text("data")
     assert federation.map("cat {run}/data; pwd", run=["runs/one"]).check()[0].stdout.startswith("data/")
-    assert federation.map("ls -A {place}", place=["."]).check()[0].stdout == "", "the current directory stays"
+    assert federation.map("ls -A {place}", place=["."]).check()[0].stdout == "runs\n"
 
 
 def test_a_federation_of_its_own_runs_one_map(home: Path) -> None:

@@ -30,7 +30,7 @@ def intervals(ensemble: muster.Ensemble) -> list[list[float]]:
 def test_every_keyword_of_a_task_reaches_the_core() -> None:
     others = set("self command shell tag key env input inputs output outputs after after_end after_failure input_from".split())
     assert set(inspect.signature(Task.__init__).parameters) - others == set(_options.NAMES)
-    for name in {*_options.NAMES, "shell"} - {"category", "prefer", "in_place", "allow_unchanged", "env_all", "side_effects"}:
+    for name in {*_options.NAMES, "shell"} - {"category", "prefer", "in_place", "sandbox", "allow_unchanged", "env_all", "side_effects"}:
         wrong: dict[str, Any] = {name: [object()]}
         with pytest.raises(TypeError, match=name):
             Task("true", **wrong)
