@@ -56,9 +56,10 @@ def test_a_task_gives_the_same_file_through_every_front_end() -> None:
     assert found == dict.fromkeys(front_ends, found["bash"])
 
 
-def test_a_result_that_replaces_that_of_another_open_task_is_named(federation: muster.Federation) -> None:
-    with pytest.warns(UserWarning, match=r"\bsame\b.* [12]\b"):
-        gate = f"until [ -e {Path('go').resolve()} ]; do sleep 0.05; done"
-        federation.submit_all(muster.Task(f"{gate}; echo {n} > same", output="same") for n in range(2))
-        Path("go").touch()
-        assert all(result.ok for result in federation.as_completed(timeout=120))
+def test_open_tasks_that_return_one_name_keep_both_versions(federation: muster.Federation) -> None:
+    gate = f"until [ -e {Path('go').resolve()} ]; do sleep 0.05; done"
+    federation.submit_all(muster.Task(f"{gate}; echo {n} > same", output="same") for n in range(2))
+    Path("go").touch()
+    results = list(federation.as_completed(timeout=120))
+    assert sorted(result.ok for result in results) == [False, True]
+    assert sorted(result.outputs["same"].read_text() for result in results) == ["0\n", "1\n"]
