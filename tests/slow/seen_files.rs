@@ -48,23 +48,26 @@ fn options_choose_what_a_task_sees_and_returns() {
 }
 
 #[test]
-fn a_task_sees_neither_the_arguments_of_other_tasks_nor_its_steps_results() {
+fn a_resumed_task_sees_neither_the_arguments_of_other_tasks_nor_its_steps_results() {
     let fixture = Fixture::new();
     let _project = start_project(&fixture);
     fixture.write("step", "echo $(find . -type f | sort | cut -c3-); echo x > $1.out");
     for name in ["in/a", "in/b", "in/.c", "in/ref"] {
         fixture.write(name, "");
     }
-    let step = "run -q -k --on lab sh step ::: in/a in/b";
+    let step = "run -q -k --on lab --resume-changed sh step ::: in/a in/b";
     let seen = "in/a in/ref step\nin/b in/ref step\n";
 
     assert_eq!(stdout_of(&fixture, step), seen);
     let later = "run -q --on lab --after here 'ls in* | grep -c out; echo > sum'";
     assert_eq!(stdout_of(&fixture, later), "2\n");
+    let change_arguments = |text| ["in/a", "in/b"].map(|name| fixture.write(name, text));
+    change_arguments("1");
     assert_eq!(stdout_of(&fixture, step), seen);
 
     // An edited result is the user's file.
     fixture.write("sum", "edited");
+    change_arguments("22");
     assert_eq!(stdout_of(&fixture, step), seen.replace("step", "step sum"));
 }
 
@@ -80,6 +83,20 @@ fn rounds_of_one_command_see_the_users_file_that_they_update() {
     }
 
     assert_eq!(fixture.read("count"), "14\n");
+}
+
+#[test]
+fn a_new_round_continues_from_the_files_of_the_last_round() {
+    let fixture = Fixture::new();
+    let _project = start_project(&fixture);
+    fixture.write("advance", "cat .Rprofile >> chain$1");
+    fixture.write(".Rprofile", "x");
+
+    for _ in 0..3 {
+        stdout_of(&fixture, "run -q --on lab sh advance ::: 1 2");
+    }
+
+    assert_eq!([fixture.read("chain1"), fixture.read("chain2")], ["xxx", "xxx"]);
 }
 
 #[test]
@@ -151,7 +168,7 @@ fn a_task_that_writes_outside_its_sandbox_fails() {
     for line in ["gzip -k ::: ../data/a", "sed -i s/x/y/ ::: $PWD/../data/a", "'echo > ../up'"] {
         let result = run_in_bash(&fixture, &format!("muster run --sandbox {line}")).ended_with(1);
 
-        assert!(result.stderr.contains("outside"), "{result:?}");
+        assert!(result.stderr.contains("wrote ../"), "{result:?}");
     }
     stdout_of(&fixture, "run -q --output {}.gz gzip -k ::: ../data/a");
     assert!(fixture.work().join("a.gz").exists());

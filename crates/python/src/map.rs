@@ -57,6 +57,7 @@ struct Description<'py> {
     other_inputs: String,
     /// Whether the tasks run in place unless an option needs a sandbox.
     is_local: bool,
+    is_resumed: bool,
     /// The fields of [`MapPredecessors`].
     after: Vec<Expected>,
     after_each: Vec<(u64, Vec<Expected>)>,
@@ -111,7 +112,8 @@ impl PlannedMap {
         spec.options.in_place |= map.is_local && !spec.options.needs_sandbox();
         spec.options.check().map_err(|error| value_error(error.to_string()))?;
         let in_place = spec.options.in_place.then(DirectoryMarker::create_for_queue).transpose()?;
-        let spec = Arc::new(spec).to_ensemble(TaskHosts::Others, in_place);
+        let mut spec = Arc::new(spec).to_ensemble(TaskHosts::Others, in_place);
+        spec.is_resumed = map.is_resumed;
         let mut ensemble = py.detach(|| Ensemble::new(&spec)).map_err(to_error)?;
         let each = map.after_each.into_iter();
         ensemble.expect_outputs(&MapPredecessors {

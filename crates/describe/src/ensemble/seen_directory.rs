@@ -65,8 +65,8 @@ impl SeenDirectory {
             for entry in entries.into_iter().flatten().flatten() {
                 let name = text_of(entry.file_name());
                 let path = join(&dir, &name);
-                let is_wanted =
-                    !name.starts_with('.') && !is_tool_directory(&name) && !is_left_out(&path);
+                let is_hidden = name.starts_with('.') && !SEEN_DOT_FILES.contains(&&*name);
+                let is_wanted = !is_hidden && !is_tool_directory(&name) && !is_left_out(&path);
                 let Some(metadata) = is_wanted.then(|| usable_metadata(&path)).flatten() else {
                     left_out.insert(path);
                     continue;
@@ -153,14 +153,23 @@ impl Ensemble {
         );
         others.extend(named.paths().map(|path| start.recorded_text(path)));
         let outputs = self.outputs_of_rows(spec, start);
-        let directory = SeenDirectory::list(|path| {
-            others.contains(path)
-                || results.contains_key(path)
-                || outputs.contains(path) && !local_path(path).is_dir()
-                || self.excluded_paths.covers(path)
-        })?;
-        let results = results.into_iter().filter(|(path, _)| !others.contains(path)).collect();
-        Some(SeenDirectory { results, ..directory })
+        let list_without = |mut results: HashMap<String, u64>| {
+            results.retain(|path, _| !others.contains(path));
+            let directory = SeenDirectory::list(|path| {
+                others.contains(path)
+                    || results.contains_key(path)
+                    || outputs.contains(path) && !local_path(path).is_dir()
+                    || self.excluded_paths.covers(path)
+            })?;
+            Some(SeenDirectory { results, ..directory })
+        };
+        // A new round may continue from the files of the last one, or append to them. It goes
+        // without them only if they make the directory too large.
+        let mut of_later_steps = results.clone();
+        of_later_steps.retain(|_, command| *command != start.command);
+        let follows_round = !spec.is_resumed && of_later_steps.len() < results.len();
+        let with_last_round = follows_round.then(|| list_without(of_later_steps)).flatten();
+        with_last_round.or_else(|| list_without(results))
     }
 
     /// Returns the destinations of the declared outputs that differ from task to task. An output
@@ -253,3 +262,7 @@ impl Ensemble {
         inputs.flat_map(|input| [normalize(&input.name), input.source]).collect()
     }
 }
+
+/// Hidden files that change what a program computes, and that by convention hold no secrets: R's
+/// start-up file, and the metadata of Zarr arrays.
+const SEEN_DOT_FILES: [&str; 5] = [".Rprofile", ".zarray", ".zattrs", ".zgroup", ".zmetadata"];

@@ -48,6 +48,9 @@ pub struct EnsembleSpec {
     /// filled in when the ensemble is built.
     pub settings: Template,
     pub argument_options: ArgumentOptions,
+    /// Whether this is a resume or a retry, which repeats earlier tasks. Otherwise the tasks are a
+    /// new round of the command.
+    pub is_resumed: bool,
     /// Whether arguments may come from standard input.
     pub may_read_stdin: bool,
     /// Whether to run the command as is, without interpreting `:::` or placeholders.

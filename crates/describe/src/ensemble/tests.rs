@@ -16,6 +16,7 @@ fn ensemble(dir: &Path, line: &[&str]) -> Result<Ensemble, EnsembleError> {
     let dir = dir.to_str().expect("the directory's path is UTF-8");
     let mut arguments = line.iter().map(|word| word.replace('@', dir));
     let mut spec = EnsembleSpec::default();
+    spec.options.sandbox = true;
     while let Some(option) = arguments.next().filter(|word| word != "--") {
         let value = arguments.next().expect("an option has a value");
         match option.as_str() {
@@ -146,7 +147,7 @@ fn files_with_the_same_base_name_do_not_collide() {
         fs::write(dir.path().join(sub).join("x"), text).expect("a file");
     }
     let tasks = |second: &str| {
-        let line = ["--", "cmp", ":::", "@/p/x", ":::+", second];
+        let line = ["--output", "out", "--", "cmp", ":::", "@/p/x", ":::+", second];
         let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
         ensemble.tasks(&mut InputFiles::default(), 0..1)
     };

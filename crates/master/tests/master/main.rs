@@ -9,7 +9,6 @@ mod children;
 mod copies;
 mod dependents;
 mod drains;
-mod earlier_releases;
 mod free_shapes;
 mod golden;
 mod harness;

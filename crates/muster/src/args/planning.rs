@@ -78,8 +78,8 @@ impl PlanningArgs {
         self.dry_run && self.tasks_to_skip() == Resumed::Nothing
     }
 
-    /// For `muster retry --run`, applies overrides such as `--memory` to `spec`. If the run was a
-    /// library's `map` call, first rebuilds `spec` from the recorded call.
+    /// Tells `spec` whether it is resumed. For `muster retry --run`, applies overrides such as
+    /// `--memory`. If the run was a library's `map` call, first rebuilds `spec` from that call.
     pub fn override_options(&self, spec: &mut EnsembleSpec) {
         if let Some(Replay { changes, run, .. }) = &self.replay {
             if let Some(map) = &run.map {
@@ -91,6 +91,7 @@ impl PlanningArgs {
             changes.apply(&mut spec.settings);
             spec.row_options.retain(|(option, _)| !option.is_replaced_by(changes));
         }
+        spec.is_resumed = self.tasks_to_skip() != Resumed::Nothing;
     }
 
     /// Returns what the tasks wait for. A retry uses the recorded dependencies, because a selection

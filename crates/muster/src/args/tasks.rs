@@ -45,8 +45,8 @@ pub struct TaskArgs {
     /// unquoted.
     ///
     /// Without file options, a task computes what the command computes when you type it. A local
-    /// run works in the current directory. In a project, a task gets a copy of the directory, and
-    /// returns every new or changed file.
+    /// run works in the current directory. In a project, a task gets a copy of the directory
+    /// without hidden files and other tasks' arguments, and returns every new or changed file.
     ///
     /// A command given as one quoted string, for example 'gzip -k {}', is run by bash.
     #[arg(trailing_var_arg = true, required = true, value_name = "COMMAND", value_parser = os_text_parser())]
@@ -359,6 +359,7 @@ impl TaskArgs {
             // Unrelated to `--verbatim`: this field turns off `:::` and placeholders.
             is_verbatim: false,
             map: None,
+            is_resumed: false,
             may_read_stdin: true,
             argument_options: ArgumentOptions {
                 is_null_separated: self.is_null_separated,

@@ -506,5 +506,5 @@ fn is_host_error(errno: i32) -> bool {
 /// Converts `name` to a `RelPath`, using a placeholder if it is not valid.
 fn printable_path(name: &str) -> RelPath {
     let placeholder = || RelPath::new("(unprintable)").expect("a plain word is a path");
-    RelPath::new(name).unwrap_or_else(|_| placeholder())
+    RelPath::of_bytes(&os_text::decode(name)).unwrap_or_else(|_| placeholder())
 }

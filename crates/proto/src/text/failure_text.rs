@@ -160,9 +160,7 @@ fn with_advice(cause: String, failure: &Failure) -> String {
         Failure::OutputGone(OWN_OUTPUT, _) => "run the task again",
         Failure::OutputGone(..) => "if you have the file, send it with --input",
         Failure::NoCheckpoint(_) => "--checkpoint must name the files that the program saves",
-        Failure::WroteOutside(_) => {
-            "start from a directory that holds the file, or name the results with --output"
-        }
+        Failure::WroteOutside(_) => "start from a directory that holds the file, or use --in-place",
         Failure::OutputUnchanged(_) => "--allow-unchanged accepts such an output",
         Failure::NoInterpreter(line) if has_windows_line_end(line) => {
             "convert the script with dos2unix"

@@ -11,7 +11,12 @@ pub fn is_secret(name: &str, value: &str) -> bool {
     // An exported shell function is code, whatever its name and its variables are called.
     let is_function = name.starts_with("BASH_FUNC_");
     let has_secret_name = upper.split('_').any(is_secret_word) || name.starts_with("RCLONE_");
-    has_secret_name && !is_function && !HARMLESS.split(' ').any(|known| name == known)
+    // A small number is a setting, as in `N_PASS=3`.
+    let is_small_number = value.parse::<u8>().is_ok_and(|number| number < 100);
+    has_secret_name
+        && !is_function
+        && !is_small_number
+        && !HARMLESS.split(' ').any(|known| name == known)
         || value.to_ascii_lowercase().contains("password=") && !is_function
         || value.contains("PRIVATE KEY")
         || has_url_with_password(value)
@@ -53,7 +58,7 @@ mod tests {
                        https_proxy=http://me:x@proxy REMOTE=https://x@host/a";
         let settings = "LANG=C PYTHONPATH=/a LOADEDMODULES=gcc TOKENIZERS_PARALLELISM=0 MUSTER_KEYS=/k \
                         SSH_AUTH_SOCK=/s INDEX=https://a/b@c LM_LICENSE_FILE=27000@host AWS_REGION=a \
-                        REMOTE=ssh://git@host:22/a SORT_KEY=2 BASH_FUNC_key_of%%=x";
+                        REMOTE=ssh://git@host:22/a SORT_KEY=name N_PASS=3 BASH_FUNC_key_of%%=x";
         assert_eq!(secrets.split(' ').find(|variable| !check(variable)), None);
         assert_eq!(settings.split(' ').find(|variable| check(variable)), None);
     }

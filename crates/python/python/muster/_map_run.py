@@ -63,6 +63,7 @@ class MapCall:
             call = {
                 "command": [command] if isinstance(command, str) else command_text(command),
                 "is_line": self._is_line,
+                "is_resumed": bool(resume),
                 "names": names,
                 "formats": formats,
                 "rows": [[_as_text(row.get(name, "")) for name in names] + format_values(formats, row) for row in rows],

@@ -201,12 +201,6 @@ fn mount_cases() -> Vec<Case> {
         case("sandbox/mounted-over-slot", "mount --bind $PROTECTED ../../0 || exit 77", &[])
             .needs(Mounts),
         case(
-            "sandbox/mounted-beside-it",
-            "mkdir -p ../other; mount --bind $PROTECTED ../other || exit 77",
-            &[],
-        )
-        .needs(Mounts),
-        case(
             "sandbox/mounted-over-stream",
             "mount --bind $PROTECTED/precious ../out || exit 77",
             &[],

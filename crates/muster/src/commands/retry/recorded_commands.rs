@@ -95,6 +95,7 @@ impl RetryCommand for RecordedCommands<'_> {
             Some(map) => map.to_ensemble(TaskHosts::Others, in_place),
             None => args.spec(in_place),
         };
+        spec.is_resumed = true;
         let Some(context) = self.context_of(submit, task, &args, &spec, reading)? else {
             return Ok(None);
         };
