@@ -25,8 +25,9 @@ fn every_node_runs_tasks_with_the_callers_environment() {
         let task = r#"echo >> "$HOST/starts"
             until [ $(wc -l < "$HOST/starts") = 3 ]; do sleep 0.1; done; echo "${NODE:-n0} $STUDY" # {}"#;
 
-        let result =
-            job.run(&["--all-nodes", "--array", "1-3", "--", "sh", "-c", task]).ended_with(0);
+        let result = job
+            .run(&["--all-nodes", "--sandbox", "--array", "1-3", "--", "sh", "-c", task])
+            .ended_with(0);
 
         let lines = BTreeSet::from_iter(result.stdout.lines());
         assert_eq!(lines, ["n0 fold", "n1 fold", "n2 fold"].into(), "{result:?}");

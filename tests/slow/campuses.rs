@@ -116,7 +116,7 @@ fn tokens_and_keys_do_not_leak() {
     let _worker = Daemon::mute(&owner.fixture, "worker", line);
     let token = owner.fixture.read("nd.token");
     let task_environment =
-        owner.fixture.run("submit --project p --wait -- env", LONG).ended_with(0).stdout;
+        owner.fixture.run("submit --project p --wait --sandbox -- env", LONG).ended_with(0).stdout;
     assert!(
         task_environment.contains("PATH=") && !task_environment.contains(token.trim()),
         "{task_environment}"

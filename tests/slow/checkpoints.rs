@@ -280,7 +280,6 @@ fn a_time_limit_keeps_the_checkpoint_while_retries_are_left() {
 
     // Attempts 1 and 2 run into the time limit, so the task needs two retries.
     assert_eq!(run(2).ended_with(0).stdout, "1\n2\n3\n");
-    std::fs::remove_file(fixture.work().join("state")).expect("the task has returned its state");
     assert!(run(1).ended_with(1).stderr.contains("--time-limit"));
     assert_eq!(fixture.read("state"), "2\n", "the failed task returns its state");
 }

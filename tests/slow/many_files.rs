@@ -24,7 +24,7 @@ fn only_tasks_whose_copies_would_exceed_the_cache_get_a_user_namespace() {
         let line = format!("worker {} --cores 4 {options}", master.address());
         let mut worker = Daemon::new(&fixture, "worker", line);
         worker.start();
-        (0..400).for_each(|number| fixture.write(&format!("data/{number}"), "x".repeat(1_000)));
+        (0..400).for_each(|number| fixture.write(&format!("data/{number}"), "x".repeat(6_000)));
         // The task prints its number of overlay mounts, and fakes a permission error. In a user
         // namespace, that error makes Muster suggest `--overlay never`.
         let probe =
@@ -34,9 +34,9 @@ fn only_tasks_whose_copies_would_exceed_the_cache_get_a_user_namespace() {
         let large = run("--input data");
         let small = run("--input data/1");
 
-        // The options only decide about user namespaces, which root does not need. A slot copies a
-        // directory for which the cache has space.
-        let is_mounted = (expects_overlay || is_root) && options.contains("--cache 2M");
+        // The options only decide about user namespaces. Root needs none, and copies a directory
+        // for which the cache has space.
+        let is_mounted = if is_root { options.contains("--cache 2M") } else { expects_overlay };
         let mounts = if is_mounted { "1\n" } else { "0\n" };
         assert_eq!([&large.stdout, &small.stdout], [mounts, "0\n"], "{options}");
         let has_overlay_hint = |result: &RunResult| result.stderr.contains("--overlay never");

@@ -749,7 +749,8 @@ impl Ensemble {
         placeholders: Placeholders,
     ) -> Result<Vec<OutputFile>, EnsembleError> {
         let has_placeholders = placeholders == Placeholders::With;
-        let unnamed_files = self.returns_unnamed_files.then(OutputOption::whole_directory);
+        let when = unnamed_files_when(&self.settings);
+        let unnamed_files = self.returns_unnamed_files.then(|| OutputOption::whole_directory(when));
         let outputs = self.outputs.iter().chain(&unnamed_files);
         outputs
             .filter(|output| output.name.has_placeholders() == has_placeholders)
@@ -758,12 +759,18 @@ impl Ensemble {
     }
 }
 
+/// Returns when a task returns the files that no option names. A failed task's sandbox that is kept
+/// for inspection must keep its files.
+pub(crate) fn unnamed_files_when(template: &Template) -> ReturnWhen {
+    if template.keep_failed.is_some() { ReturnWhen::Success } else { ReturnWhen::Always }
+}
+
 impl OutputOption {
-    fn whole_directory() -> OutputOption {
+    fn whole_directory(when: ReturnWhen) -> OutputOption {
         OutputOption {
             name: PlaceholderText::new(WHOLE_DIRECTORY, &ArgumentSources::default()),
             need: OutputNeed::Optional,
-            when: ReturnWhen::Always,
+            when,
             location: OutputLocation::Master,
         }
     }

@@ -133,7 +133,10 @@ impl Sandbox {
         let layout = SandboxLayout::of(execution);
         let can_mount = self.mounts != Mounts::None;
         let trees = if can_mount { execution.shareable_trees() } else { Vec::new() };
-        let needs_sharing = can_mount && !self.can_afford_copy(execution.shareable_bytes(&trees));
+        let bytes = execution.shareable_bytes(&trees);
+        // A user namespace has side effects, which the worker has accepted in order to share.
+        let is_wanted = self.mounts == Mounts::User && bytes > 0;
+        let needs_sharing = can_mount && (is_wanted || !self.can_afford_copy(bytes));
         let shared_trees = if needs_sharing { &trees[..] } else { &[] };
         let trees = self.open_trees(store, execution, shared_trees, layout)?;
         let inputs = execution.inputs.iter().filter(|input| {

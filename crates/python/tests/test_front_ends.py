@@ -60,6 +60,7 @@ def test_open_tasks_that_return_one_name_keep_both_versions(federation: muster.F
     gate = f"until [ -e {Path('go').resolve()} ]; do sleep 0.05; done"
     federation.submit_all(muster.Task(f"{gate}; echo {n} > same", output="same") for n in range(2))
     Path("go").touch()
-    results = list(federation.as_completed(timeout=120))
+    with pytest.warns(UserWarning, match="both returned .*same"):
+        results = list(federation.as_completed(timeout=120))
     assert sorted(result.ok for result in results) == [False, True]
     assert sorted(result.outputs["same"].read_text() for result in results) == ["0\n", "1\n"]

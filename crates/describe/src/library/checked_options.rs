@@ -229,7 +229,8 @@ impl CheckedOptions {
             location: output.location,
         }));
         if returns_unnamed_files {
-            task.outputs.push(NewOutput::required(".".to_owned(), ".".into()));
+            let when = crate::ensemble::unnamed_files_when(&self.template);
+            task.outputs.push(NewOutput { when, ..NewOutput::required(".".into(), ".".into()) });
         }
         let dir = self.options.output_dir.as_deref();
         let dir = dir.map_or_else(PathBuf::new, local_path);

@@ -101,7 +101,7 @@ impl<'a> QueueObserver<'a> {
                 "after a restore, the output of {producer} differs from the results that this script has received; submit the task again"
             )));
         }
-        let renamed = delivered.renamed.iter().find(|result| !result.is_conflict());
+        let renamed = delivered.renamed.first();
         let warnings =
             [task.warning.take(), self.restore_warning.take(), renamed.map(ToString::to_string)];
         task.warning = warnings.into_iter().flatten().reduce(|all, next| all + "; " + &next);

@@ -75,7 +75,9 @@ class MapCall:
             places = {task.in_place for task in self._producers.values() if task.result is None}
             if is_local and places == {True} and not any(common.get(name) for name in _SANDBOX_KEYWORDS) and self._output_dir is None:
                 common["in_place"] = True
-            call["is_local"] = is_local and False not in places and not common.get("input_from")
+            # So does a finished task whose outputs are in a directory that the command cannot name.
+            has_own_dirs = any(task._newest_dir for task in self._producers.values())
+            call["is_local"] = is_local and False not in places and not has_own_dirs and not common.get("input_from")
             self.planned = PlannedMap({**call, **self._describe_options(pattern)})
             common.pop("in_place", None)
             self._read_plan(self.planned, rows)

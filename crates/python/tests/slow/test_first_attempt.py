@@ -1,4 +1,4 @@
-"""Four ordinary jobs leave the files that GNU parallel leaves, by both recipes and at the first attempt."""
+"""Four ordinary jobs leave the files that GNU parallel leaves, with and without file options, and at the first attempt."""
 
 import contextlib
 import os
@@ -43,7 +43,7 @@ JOBS = {
     "images": ("convert", IMAGES, "true", "convert {} -negate {.}.bmp", list(IMAGES), "photos/a.pgm"),
 }
 WHOLE = "--input . --output ."
-KEYWORDS = {"--in-place": {"in_place": True}, WHOLE: {"input": ".", "output": "."}}
+KEYWORDS = {"": {}, "--in-place": {"in_place": True}, WHOLE: {"input": ".", "output": "."}}
 
 
 def write(files):
@@ -87,21 +87,11 @@ def test_each_recipe_is_right_at_the_first_attempt(name, recipe, project, front_
         script = f"import muster; muster.map({job.command!r}, on={project!r}, x={job.arguments}, **{KEYWORDS[recipe]})"
         line = shlex.join([sys.executable, "-c", script.replace("{}", "{x}").replace("{.}", "{x.}")])
 
-    with running_site(os.getcwd() if recipe == WHOLE else None) if project else contextlib.nullcontext():
+    with running_site(os.getcwd() if recipe != "--in-place" else None) if project else contextlib.nullcontext():
         said = shell(line).stderr
 
     job.check()
     assert len([line for line in said.splitlines() if "running" not in line]) <= 3 and "arning" not in said, said
-
-
-@pytest.mark.parametrize("name", JOBS)
-def test_without_options_the_first_message_leads_to_a_right_second_attempt(name):
-    job = Job(name)
-
-    first = shell(f"muster run {job.line} || true").stderr.splitlines()[0]
-    shell(f"muster run {re.search(r'(--input . )?--output .$', first)[0]} {job.line}")
-
-    job.check()
 
 
 @pytest.mark.parametrize("name", JOBS)
@@ -119,40 +109,23 @@ def test_the_whole_directory_survives_a_rerun_and_an_edit(name):
     assert "all tasks are done" in shell(resume).stderr
 
 
-def test_the_notice_lists_neither_inputs_nor_outputs_of_other_tasks():
-    write({"a.in": "", "b.in": "", "out/a": "", "go.sh": "cp $1 $2"})
-    line = "--output out/{.} sh go.sh {} out/{.} ::: a.in b.in"
-    assert "sandbox" not in shell(f"muster run {line}").stderr
-    write({"config.ini": "", "model/x": "", **{f"{number}.jpg": "" for number in range(30)}})
-
-    assert "with go.sh. Not sent: *.jpg (30), config.ini, model/. If" in shell(f"muster run {line}").stderr
-    assert shell(f"muster run -q {line}").stderr == ""
-    assert shell("muster run -q touch ::: x y").stderr.count("discarded") == 1
-
-
-def test_private_parts_are_named_and_excluded_paths_are_neither_sent_nor_written():
-    write({".git/HEAD": "mine", ".env": "secret", "env/pyvenv.cfg": "", "a/x.tmp": "mine"})
-    said = shell(f"muster run {WHOLE} true").stderr
-    assert "4 files, 14 bytes" in said
-    options = f"{WHOLE} {re.search('--exclude-input.*', said)[0]} --exclude-input '*.tmp'"
+def test_excluded_paths_are_neither_sent_nor_written():
+    write({".git/HEAD": "mine", ".env": "secret", "a/x.tmp": "mine"})
+    options = f"{WHOLE} --exclude-input .git --exclude-input .env --exclude-input '*.tmp'"
     write({"go": "find . -type f; mkdir .git; echo task | tee .git/HEAD .env a/x.tmp > .new"})
 
     done = shell(f"muster run {options} sh go")
 
-    assert done.stdout == "./go\n" and "discarded: a/x.tmp" in done.stderr
+    assert done.stdout == "./go\n"
     assert [Path(name).read_text() for name in (".git/HEAD", ".env", "a/x.tmp", ".new")] == ["mine", "secret", "mine", "task\n"]
     shell(f"muster run {WHOLE} 'echo task > .git/HEAD'")
     assert Path(".git/HEAD").read_text() == "mine"
 
 
-def test_by_products_of_one_name_leave_no_copies_and_are_not_lost():
-    line = f"{WHOLE} 'echo {{}} > Rplots.pdf' ::: 1 2"
+def test_by_products_of_one_name_are_all_kept_and_fail_the_command():
+    shell(f"muster run -q {WHOLE} 'echo {{}} > Rplots.pdf' ::: 1 2", 1)
 
-    said = shell(f"muster run -q {line}").stderr
-
-    assert os.listdir() == ["Rplots.pdf"]
-    assert {Path(path).read_text() for path in ("Rplots.pdf", re.search(r"such as (\S+)\. ", said)[1])} == {"1\n", "2\n"}
-    assert "all tasks are done" in shell(f"muster run --resume-changed {line}").stderr
+    assert sorted(path.read_text() for path in Path().glob("Rplots.pdf*")) == ["1\n", "2\n"]
 
 
 def test_libraries_send_the_present_variables(monkeypatch):
@@ -164,13 +137,13 @@ def test_libraries_send_the_present_variables(monkeypatch):
             assert [result.stdout for result in muster.map("echo $DT {x}", x=["a"], on="lab")] == [f"{value} a\n"]
 
 
-def test_calls_run_in_place_or_name_their_discarded_files(capfd):
+def test_the_files_of_calls_arrive_from_sandboxes_and_in_place():
     with running_site(), muster.connect("lab") as queue:
-        for name, in_place in ("gone", False), ("kept", True):
+        for name, in_place in ("returned", False), ("written", True):
             with queue.executor(in_place=in_place) as executor:
                 executor.submit(Path(name).write_text, "x").result()
 
-    assert os.listdir() == ["kept"] and "discarded: gone" in capfd.readouterr().err
+    assert sorted(os.listdir()) == ["returned", "written"]
 
 
 def test_calls_in_place_fail_if_no_worker_sees_the_directory():

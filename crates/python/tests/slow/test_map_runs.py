@@ -86,8 +86,6 @@ def test_a_retry_reads_the_corrected_script(on, retry):
     Path("job.sh").write_text("echo old > out; [ $1 = 1 ]")
     muster.map("sh job.sh {x}", x=[1, 2], output="out", output_dir="x{x}", on=on)
     assert "muster.map" in shell("muster runs").stdout
-    with pytest.warns(UserWarning, match="x2/out"):
-        muster.map("cat x2/out", on=on)
     muster.map("sh job.sh {x}", x=[1, 2], output="out", output_dir="x{x}", on=on, resume=True)
     Path("job.sh").write_text("echo new > out")
 
@@ -103,7 +101,7 @@ def test_a_map_that_needs_its_script_is_not_replayed(federation):
 
 def test_a_result_that_cannot_be_saved_is_kept(on, tmp_path):
     Path("out/in-the-way").mkdir(parents=True)
-    (result,) = muster.map(f"cd {tmp_path}; echo >> started; cd - >&2; echo 7 > ou$(echo t)", output="out", on=on)
+    (result,) = muster.map(f"cd {tmp_path}; echo >> started; cd - >&2; echo 7 > ou$(echo t)", output="out", sandbox=True, on=on)
     assert re.search("keeps the result|is kept in", result.error)
 
     shell("rm -r out; muster retry --run last")

@@ -88,14 +88,14 @@ def test_a_corrected_command_for_the_whole_directory_is_quiet_and_its_typo_is_no
     assert shell("muster retry").stdout == ""
 
 
-@pytest.mark.parametrize("files", ["--in-place", "--input . --output ."])
-def test_a_merge_warns_of_the_output_of_a_cancelled_rerun(lab, tmp_path, files):
+def test_a_merge_reads_the_success_and_not_the_output_of_a_cancelled_rerun(lab, tmp_path):
     Path("job").write_text("echo old")
-    shell(f"muster submit --wait {files} 'sh job > {{}}.o' ::: a")
+    shell("muster submit --wait 'sh job > {}.o' ::: a")
     Path("job").write_text(f"echo partial; touch {tmp_path}/began; sleep 600")
-    shell(f"muster submit {files} 'sh job > {{}}.o' ::: a")
+    shell("muster submit 'sh job > {}.o' ::: a")
     until("the task runs", (tmp_path / "began").exists)
-    assert '"a.o"' in shell(f"muster cancel all; muster wait all; muster run {files} 'cat *.o > all'").stderr
+    shell("muster cancel all; muster wait all; muster run 'cat *.o > all'")
+    assert Path("all").read_text() == "old\n"
 
 
 @pytest.mark.parametrize("files", ["--in-place", "--output {}.o"])
@@ -103,10 +103,6 @@ def test_a_resume_does_not_adopt_a_result_whose_file_a_later_typo_has_emptied(la
     line = f"{files} 'echo {{}} > {{}}.o' ::: a"
     shell(f"muster submit {line}; muster logs --follow 1; muster submit --wait {line.replace('echo', 'ehco')}", status=1)
     assert shell(f"muster run --on lab --resume-changed {line}; cat a.o").stdout == "a\n"
-
-
-def test_a_merge_warns_of_the_undeclared_output_of_a_failed_task_in_place():
-    assert '"a.o"' in shell("muster run --in-place 'false > {}.o' ::: a; muster run --in-place 'cat *.o'").stderr
 
 
 def test_a_retry_runs_a_merge_in_place_whose_predecessor_a_resume_has_repaired(lab):
