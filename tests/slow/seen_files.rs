@@ -55,20 +55,21 @@ fn a_resumed_task_sees_neither_the_arguments_of_other_tasks_nor_its_steps_result
     for name in ["in/a", "in/b", "in/.c", "in/ref"] {
         fixture.write(name, "");
     }
-    let step = "run -q -k --on lab --resume-changed sh step ::: in/a in/b";
+    let step = "muster run -q -k --on lab --resume-changed sh step ::: in/a in/b";
+    let run_step = || run_in_bash(&fixture, step).ended_with(0).stdout;
     let seen = "in/a in/ref step\nin/b in/ref step\n";
 
-    assert_eq!(stdout_of(&fixture, step), seen);
+    assert_eq!(run_step(), seen);
     let later = "run -q --on lab --after here 'ls in* | grep -c out; echo > sum'";
     assert_eq!(stdout_of(&fixture, later), "2\n");
     let change_arguments = |text| ["in/a", "in/b"].map(|name| fixture.write(name, text));
     change_arguments("1");
-    assert_eq!(stdout_of(&fixture, step), seen);
+    assert_eq!(run_step(), seen);
 
     // An edited result is the user's file.
     fixture.write("sum", "edited");
     change_arguments("22");
-    assert_eq!(stdout_of(&fixture, step), seen.replace("step", "step sum"));
+    assert_eq!(run_step(), seen.replace("step", "step sum"));
 }
 
 #[test]

@@ -101,7 +101,7 @@ fn batch_worker_cleans_up_after_a_killed_worker_and_itself() {
     assert!(!test_data_files(&scratch).is_empty());
 
     worker.start();
-    fixture.run("run --on p true", SOON).ended_with(0);
+    fixture.run("run --on p --sandbox true", SOON).ended_with(0);
     until_true("the files are removed", SOON, || test_data_files(&scratch).is_empty());
     worker.stop();
 

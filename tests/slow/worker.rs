@@ -79,7 +79,10 @@ fn a_task_that_changes_its_input_does_not_affect_the_next() {
     fixture.write("shared.txt", "original\n");
     let submit = |script: &str| {
         let result = fixture.run(
-            format!("submit --project p --wait --json --input shared.txt -- {}", sh(script)),
+            format!(
+                "submit --project p --wait --json --input shared.txt --output-dir out -- {}",
+                sh(script)
+            ),
             SOON,
         );
         result.last_json()["stdout"].as_str().expect("text").to_owned()

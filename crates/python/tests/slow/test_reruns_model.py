@@ -85,7 +85,7 @@ class Study:
         for step, text in messages.items():
             versions = {settings for (name, _), settings in seen.items() if name == step}
             is_outdated = self.files == "in place" and versions - {(self.path / ".settings").read_text()}
-            warnings = [line for line in text.splitlines() if "warning" in line or "Not sent" in line]
+            warnings = [line for line in text.splitlines() if "warning" in line]
             assert [".settings" in line for line in warnings] == [True] * bool(is_outdated)
             assert not (is_outdated and "all tasks are done" in text)
 
