@@ -20,9 +20,9 @@ use muster_proto::RelPath;
 use muster_store::glob::ExcludedPaths;
 
 use crate::arguments::{CommandPattern, CommandWord, Row};
-use crate::ensemble::EnsembleError;
 use crate::input_pattern::is_input_pattern;
 use crate::sandbox_name::{outside_relative_name, sandbox_name_of};
+use crate::syntax::printable;
 
 pub use declared_outputs::DeclaredOutputs;
 pub use listings::Listings;
@@ -65,6 +65,16 @@ struct Warnings {
     pending: Vec<String>,
 }
 
+/// The command names a directory or pattern that is too large to upload without `--input`.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the command names {}, which has {}; declare it with --input to send it all the same, or with \
+     --exclude-input if the tasks do not read it, or use --in-place",
+    printable(.0),
+    DirectorySize::limit()
+)]
+pub struct TooLarge(String);
+
 impl CommandFiles {
     /// Creates a finder. `entries` decides which paths are uploaded. A directory that is too large
     /// is no error if it is `excluded`.
@@ -83,8 +93,8 @@ impl CommandFiles {
     ///
     /// # Errors
     /// Fails if the command names a directory or pattern that is too large.
-    pub fn check_sizes(&self) -> Result<(), EnsembleError> {
-        self.too_large.get().map_or(Ok(()), |path| Err(EnsembleError::TooLarge(path.clone())))
+    pub fn check_sizes(&self) -> Result<(), TooLarge> {
+        self.too_large.get().map_or(Ok(()), |path| Err(TooLarge(path.clone())))
     }
 
     /// Returns the filter that decides which paths are uploaded.

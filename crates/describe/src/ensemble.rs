@@ -15,6 +15,7 @@ mod input_files;
 pub(crate) mod made_inputs;
 mod map_spec;
 mod options;
+mod output_option;
 mod passed_files;
 mod planned_files;
 mod row_requests;
@@ -56,6 +57,8 @@ pub use in_submit::{TaskDigests, compared_variables, is_session_variable};
 pub(crate) use input::{split_input, strip_archive_extension};
 pub use input_files::InputFiles;
 pub use map_spec::{MapSpec, MapTask};
+pub(crate) use output_option::unnamed_files_when;
+use output_option::{OutputOption, escape_pattern};
 pub use passed_files::{ExpectedOutput, MapPredecessors};
 pub use planned_files::{EnsembleTask, PlannedInput};
 pub use row_requests::{RowOption, RowRequest};
@@ -139,16 +142,6 @@ pub struct ReadableTasks {
     pub tasks: Vec<(u64, TaskBody)>,
     /// The tasks that cannot run, each with its error.
     pub unreadable: Vec<(u64, EnsembleError)>,
-}
-
-/// An output option: `--output` and its variants.
-#[derive(Debug)]
-struct OutputOption {
-    name: PlaceholderText,
-    /// Whether the output is required. Applies only if `name` is not a pattern.
-    need: OutputNeed,
-    when: ReturnWhen,
-    location: OutputLocation,
 }
 
 /// Tasks or a template, and the files that must be sent before they are submitted.
@@ -757,48 +750,6 @@ impl Ensemble {
             .map(|output| output.to_output_file(row, self.settings.in_place.is_some()))
             .collect()
     }
-}
-
-/// Returns when a task returns the files that no option names. A failed task's sandbox that is kept
-/// for inspection must keep its files.
-pub(crate) fn unnamed_files_when(template: &Template) -> ReturnWhen {
-    if template.keep_failed.is_some() { ReturnWhen::Success } else { ReturnWhen::Always }
-}
-
-impl OutputOption {
-    fn whole_directory(when: ReturnWhen) -> OutputOption {
-        OutputOption {
-            name: PlaceholderText::new(WHOLE_DIRECTORY, &ArgumentSources::default()),
-            need: OutputNeed::Optional,
-            when,
-            location: OutputLocation::Master,
-        }
-    }
-
-    fn to_output_file(&self, row: &Row, in_place: bool) -> Result<OutputFile, EnsembleError> {
-        let text = self.name.fill_with(row, escape_pattern);
-        // Some outputs are optional, because a pattern may match nothing and a failed task may not
-        // have written every file.
-        let need = match self.when {
-            _ if is_pattern(&text) && !in_place => declared_need(&text),
-            ReturnWhen::Failure | ReturnWhen::Checkpoint => OutputNeed::Optional,
-            ReturnWhen::Always | ReturnWhen::Success if is_pattern(&text) => OutputNeed::Optional,
-            ReturnWhen::Always | ReturnWhen::Success => self.need,
-        };
-        let in_place_name = outside_relative_name(&text).filter(|_| in_place);
-        Ok(OutputFile {
-            name: in_place_name.map_or_else(|| parse_name(&text), Ok)?,
-            need,
-            when: self.when,
-            location: self.location,
-        })
-    }
-}
-
-/// Escapes wildcard characters in an argument that becomes part of an output name.
-fn escape_pattern(value: &str) -> String {
-    let is_special = |character| matches!(character, '*' | '?' | '[');
-    os_text::encode_except(&os_text::decode(value), is_special).into_owned()
 }
 
 /// Checks that `dir`, or else its nearest existing ancestor, is a writable directory.

@@ -18,6 +18,7 @@ pub mod deliveries;
 pub mod last_submit;
 pub mod last_wait;
 pub mod legacy;
+pub(crate) mod planned_outputs;
 pub mod recorded_run;
 pub mod recorded_tasks;
 pub mod remembered_submits;

@@ -33,7 +33,6 @@ use crate::records::run_index::RunIndex;
 use crate::records::run_record::{RecordWriter, RunEntry, RunRecord, RunStart, Settlement};
 use crate::records::submitted_tasks::SubmittedTasks;
 
-pub(crate) use replaced::{appended_files, declared_files};
 pub use standings::{Standings, Successor};
 use tries::TryFinder;
 pub use tries::{MasterTasks, Try};

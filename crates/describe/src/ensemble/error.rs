@@ -8,7 +8,7 @@ use muster_proto::task::InvalidArgv;
 use muster_proto::text::quantity::counted;
 
 use crate::arguments::InvalidArguments;
-use crate::command_files::DirectorySize;
+use crate::command_files::TooLarge;
 use crate::sandbox_name::InvalidName;
 use crate::syntax::{Syntax, printable};
 use crate::task_options::InvalidOption;
@@ -64,14 +64,8 @@ pub enum EnsembleError {
         syntax.directory_options()[2]
     )]
     DirectoryNotSent { path: String, reason: String, syntax: Syntax },
-    /// The command names a directory or pattern that is too large to upload without `--input`.
-    #[error(
-        "the command names {}, which has {}; declare it with --input to send it all the same, or with \
-         --exclude-input if the tasks do not read it, or use --in-place",
-        printable(.0),
-        DirectorySize::limit()
-    )]
-    TooLarge(String),
+    #[error(transparent)]
+    TooLarge(#[from] TooLarge),
     /// A file name is not valid in a task's directory.
     #[error(transparent)]
     Name(#[from] InvalidName),

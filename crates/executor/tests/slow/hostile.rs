@@ -28,6 +28,8 @@ struct Case {
     missing: Vec<(String, MissingReason)>,
     /// Names that match `outputs` but must be dropped, because they are not regular sandbox files.
     dropped: Vec<&'static str>,
+    /// Whether the last output must be the archive with links and directories.
+    has_pack: bool,
 }
 
 /// The privileges that a case needs in order to run.
@@ -53,6 +55,7 @@ fn case(name: &'static str, script: &'static str, outputs: &'static [&'static st
         collected: Vec::new(),
         missing: Vec::new(),
         dropped: Vec::new(),
+        has_pack: false,
     }
 }
 
@@ -75,6 +78,10 @@ impl Case {
     fn expect_dropped(mut self, name: &'static str) -> Self {
         self.dropped.push(name);
         self
+    }
+
+    fn expect_pack(self) -> Self {
+        Self { has_pack: true, ..self }
     }
 
     fn expect_exit(self, reason: ExitReason) -> Self {
@@ -141,7 +148,11 @@ impl Fixture {
         let dropped = finished.dropped_files.iter();
         let dropped: Vec<_> = dropped.map(|file| file.name.as_str()).collect();
         assert_eq!(dropped, case.dropped, "{name}");
-        let collected = finished.outputs.iter().map(|output| {
+        let mut outputs = finished.outputs.iter();
+        if case.has_pack {
+            assert_eq!(outputs.next_back().map(|pack| pack.name.as_str()), Some("outputs.tar"));
+        }
+        let collected = outputs.map(|output| {
             let contents = self.world.contents(output.file.digest);
             assert_eq!(contents.len() as u64, output.file.bytes, "{name}");
             let contents = String::from_utf8(contents).expect("text");

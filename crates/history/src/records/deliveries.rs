@@ -8,11 +8,11 @@ use muster_proto::TaskId;
 use muster_proto::task_set::TaskRange;
 use muster_store::FileError;
 
+use super::planned_outputs::{appended_files, declared_files};
 use super::run_index::RunIndex;
 use super::run_record::{PlannedTask, RunEntry, RunRecord, RunStart, TaskEntry};
 use crate::dependency::TaskDependency;
 use crate::file_time::FileTime;
-use crate::study::{appended_files, declared_files};
 
 /// The task that a result comes from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

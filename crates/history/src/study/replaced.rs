@@ -25,6 +25,7 @@ use muster_store::glob::is_pattern;
 use super::{Replacement, Row, Study, Try};
 use crate::digest::short_digest;
 use crate::fingerprint::{MISSING, Touch, UNCOMPARED};
+use crate::records::planned_outputs::declared_files;
 use crate::records::recorded_run::{EntryReader, RecordedRun};
 use crate::records::run_index::RunIndex;
 use crate::records::run_record::{PlannedTask, RunEntry, RunStart, TaskEntry, run_numbers};
@@ -430,25 +431,6 @@ fn hash(path: &Path) -> u64 {
     let mut hasher = DefaultHasher::new();
     path.hash(&mut hasher);
     hasher.finish()
-}
-
-/// Returns the destinations of the outputs that a task declares by name.
-pub(crate) fn declared_files(planned: &PlannedTask) -> impl Iterator<Item = String> {
-    let is_name = |name: &&String| !is_pattern(name) && *name != WHOLE_DIRECTORY;
-    planned.outputs.iter().filter(is_name).map(|name| {
-        match planned.renamed_outputs.iter().find(|(renamed, _)| renamed == name) {
-            Some((_, path)) => path.clone(),
-            None => fingerprint::join(&planned.place, name),
-        }
-    })
-}
-
-/// Returns the destinations of the files to which a task's shell command appends.
-pub(crate) fn appended_files(planned: &PlannedTask) -> impl Iterator<Item = String> {
-    let words = planned.command.contains(">>").then(|| nested_words(&planned.command));
-    let targets =
-        words.into_iter().flatten().filter(|word| word.redirection == Some(Redirection::Append));
-    targets.filter_map(|word| Some(fingerprint::join(&planned.place, &word.literal()?)))
 }
 
 /// Returns the targets of a command's redirections, and whether each is a log. A log is appended

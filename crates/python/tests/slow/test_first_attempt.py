@@ -84,8 +84,9 @@ def test_each_recipe_is_right_at_the_first_attempt(name, recipe, project, front_
     job = Job(name)
     line = f"muster run {recipe} {'--on lab' if project else ''} {job.line}"
     if front_end == "python":
-        script = f"import muster; muster.map({job.command!r}, on={project!r}, x={job.arguments}, **{KEYWORDS[recipe]})"
-        line = shlex.join([sys.executable, "-c", script.replace("{}", "{x}").replace("{.}", "{x.}")])
+        command = job.command.replace("{}", "{x}").replace("{.}", "{x.}")
+        script = f"import muster; muster.map({command!r}, on={project!r}, x={job.arguments}, **{KEYWORDS[recipe]})"
+        line = shlex.join([sys.executable, "-c", script])
 
     with running_site(os.getcwd() if recipe != "--in-place" else None) if project else contextlib.nullcontext():
         said = shell(line).stderr

@@ -133,7 +133,7 @@ def check_records(job, step, front_ends):
     """All front ends that keep records have the same, and the last run has a row for each sample."""
     records = {front_end: front_end.records() for front_end in front_ends}
     reference = next(records[front_end] for front_end in front_ends if not front_end.refuses(step))
-    failed = len(step.failing)
+    failed = len(step.failing) + (step.conflict == "clash" and not job.is_in_place)
     assert reference[-1]["rows"] == {"total": len(job.samples), "ok": len(job.samples) - failed, "failed": failed, "cancelled": 0}
     for front_end in front_ends:
         expected = [] if front_end.has("has no record") or front_end.refuses(step) else reference

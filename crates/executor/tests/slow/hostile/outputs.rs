@@ -41,6 +41,7 @@ fn inaccessible_output_is_reported_as_unreadable() {
             // Both declarations cover `d/x`, so it is reported twice.
             &["d/x", "d"],
         )
+        .expect_pack()
         .expect_missing("d/x", Unreadable)
         .expect_missing("d/x", Unreadable),
         case("closed/directory-without-w", "mkdir d; echo 1 > d/x; chmod 500 d", &["d/x"])
