@@ -37,17 +37,16 @@ use muster_history::dependency::TaskDependency;
 use muster_history::paths::local_path;
 use muster_history::records::deliveries::Deliveries;
 use muster_proto::task::{
-    Argv, Command, FileRef, InPlace, InputFile, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
-    TaskBody, Template, WHOLE_DIRECTORY,
+    Argv, Command, FileRef, InPlace, InputFile, OutputFile, OutputLocation, ReturnWhen, TaskBody,
+    Template, WHOLE_DIRECTORY,
 };
 use muster_proto::task_set::TaskSet;
 use muster_proto::{Digest, Resources, SourceUrl, os_text};
-use muster_store::glob::{ExcludedPaths, declared_need, is_pattern};
+use muster_store::glob::{ExcludedPaths, is_pattern};
 use rustix::fs::Access;
 
 use crate::arguments::{ArgumentSources, CommandPattern, PlaceholderText, Row};
 use crate::command_files::{CommandFiles, DeclaredOutputs, LocalEntries, NamedFile};
-use crate::sandbox_name::{outside_relative_name, parse_name};
 use crate::syntax::Syntax;
 use crate::task_options::check_names;
 use crate::task_options::default_category;

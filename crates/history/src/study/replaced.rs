@@ -16,20 +16,18 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 
 use muster_proto::diagnostic::CommandError;
-use muster_proto::task::WHOLE_DIRECTORY;
 use muster_proto::text::script::{Redirection, nested_words};
 use muster_proto::wire::KnownState;
 use muster_store::FileError;
-use muster_store::glob::is_pattern;
 
 use super::{Replacement, Row, Study, Try};
 use crate::digest::short_digest;
+use crate::dirs;
 use crate::fingerprint::{MISSING, Touch, UNCOMPARED};
 use crate::records::planned_outputs::declared_files;
 use crate::records::recorded_run::{EntryReader, RecordedRun};
 use crate::records::run_index::RunIndex;
 use crate::records::run_record::{PlannedTask, RunEntry, RunStart, TaskEntry, run_numbers};
-use crate::{dirs, fingerprint};
 
 /// Sets the `replacement` of each row.
 pub(super) fn find(study: &mut Study) -> Result<(), CommandError> {

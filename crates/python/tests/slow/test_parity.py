@@ -445,5 +445,5 @@ def list_runs(*arguments):
 
 def summarize_task(task):
     """Returns the comparable part of a task's record. The comparison of the directories covers the renaming of files."""
-    failure = (task["failure"] or "").partition(" (on ")[0]
+    failure = re.sub(r"tasks \d+ and \d+ both returned.*", "clash", (task["failure"] or "").partition(" (on ")[0])
     return task["task"], task["command"], failure, sorted(re.sub(r"\.t\d+$", "", name) for name in task["files"])
