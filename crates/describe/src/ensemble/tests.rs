@@ -9,7 +9,7 @@ use std::fs;
 use muster_proto::task::{InputFile, InputKind};
 
 use super::*;
-use crate::sandbox_name::SandboxName;
+use crate::sandbox_name::{SandboxName, parse_name};
 
 /// Builds an ensemble from a command line in which `@` stands for `dir`.
 fn ensemble(dir: &Path, line: &[&str]) -> Result<Ensemble, EnsembleError> {
