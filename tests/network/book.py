@@ -79,7 +79,7 @@ class Story:
         allow_login(self.hosts["c2"], self.hosts["c"], "c", "10.200.3.2")
         allow_login(self.hosts["carol"], self.lab, "lab.example.org", "10.200.1.2")
         for name in self.sites:
-            self.hosts[name].must("echo 'umask 027; ulimit -Ss 4000; export CAMPUS=$(hostname)' > .profile")
+            self.hosts[name].must("echo 'umask 027; ulimit -Ss 4000; export CLASSPATH=$(hostname)' > .profile")
         start_slurm(world, self.hosts["b"], "bio")
 
     def type(self, line: str) -> str:
@@ -102,7 +102,8 @@ class Story:
     def check_sites(self, project: str = "lab", without: str = "") -> None:
         """Runs a task at each site."""
         sites = [site for site in self.sites if site != without]
-        task = "'echo $CAMPUS $(umask) $(ulimit -s)'"
+        # A search path keeps the value that it has at the site.
+        task = "'echo $CLASSPATH $(umask) $(ulimit -s)'"
         self.type("".join(f"muster run --on {project} {self.only_at(site)} {task} > at-{site} & " for site in sites) + "wait")
         for site in sites:
             found = (self.lab.home / f"at-{site}").read_text()
@@ -229,7 +230,7 @@ class Story:
     def remove_site(self) -> None:
         """Removes a site that has the only copy of an output."""
         site = self.random.choice(self.sites[1:])
-        line = f"muster submit --on lab --wait --json {self.only_at(site)} --output-at-site kept 'echo $CAMPUS > kept'"
+        line = f"muster submit --on lab --wait --json {self.only_at(site)} --output-at-site kept 'echo $CLASSPATH > kept'"
         task = json.loads(self.type(line).splitlines()[-1])["task"]
         if site in ("b", "c"):
             other = self.hosts["c" if site == "b" else "b"]

@@ -6,7 +6,7 @@
 //! order, each replacing the files that are already there, and then the files that they lack.
 
 use std::cell::RefCell;
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io;
 use std::mem::take;
 use std::os::fd::BorrowedFd;
@@ -48,7 +48,7 @@ pub(super) struct SandboxLayout {
 struct PlacedArchive {
     input: InputFile,
     /// The paths of all entries, with the attributes of the directories that have been unpacked.
-    paths: HashMap<Vec<u8>, Option<FileAttributes>>,
+    paths: BTreeMap<Vec<u8>, Option<FileAttributes>>,
 }
 
 /// The inputs that an execution needs, and where to place them.
@@ -270,7 +270,7 @@ impl ReusedInputs {
         let unpacked = unpack_archive(store, execution, work, input, &select)?;
         if is_new {
             self.archives
-                .insert(index, PlacedArchive { input: input.clone(), paths: HashMap::new() });
+                .insert(index, PlacedArchive { input: input.clone(), paths: BTreeMap::new() });
         }
         let paths = &mut self.archives[index].paths;
         for name in unpacked.names.iter().chain([&input.name]) {
