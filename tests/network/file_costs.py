@@ -115,7 +115,7 @@ class Stories:
         try:
             self.start_daemons()
             self.carol.must("for n in $(seq 800); do yes $n a | head -c 20000 > $n.in; done")
-            self.carol.must(f"muster submit {MASTER} --array 1-800 --output {{}}.out 'tr a b < {{}}.in > {{}}.out'")
+            self.carol.must(f"muster submit {MASTER} --sandbox --array 1-800 --output {{}}.out 'tr a b < {{}}.in > {{}}.out'")
             self.carol.must(f"muster submit {MASTER} --wait --after-end last true", seconds=250)
             assert len(files := self.lab.must("find state -type f").split()) < 100, len(files)
             self.lab.cut_power()

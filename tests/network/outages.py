@@ -263,8 +263,8 @@ class Stories:
         on_server, on_laptop, *_ = re.findall(r"```bash\n(.*?)```", section.replace("me@", ""), re.DOTALL)
         # These clusters have no batch system, so each runs a worker on its login node.
         token = server.must("set -e\n" + on_server.replace("--tunnel", "--tunnel --pool local"), seconds=200).split()[-1]
-        self.laptop.must("echo 'cp $1 ${1%conf}out' > simulate; chmod +x simulate; echo a > a.conf; echo b > b.conf")
-        self.laptop.must(f"set -e\necho {token} | {on_laptop}")
+        self.laptop.must("mkdir study; cd study; echo 'cp $1 ${1%conf}out' > simulate; chmod +x simulate; echo a > a.conf; echo b > b.conf")
+        self.laptop.must(f"set -e\ncd study\necho {token} | {on_laptop}")
         kill_processes(self.laptop, sent=signal.SIGSTOP)
         until("the tasks end", lambda: json.loads(server.must("muster status --json"))["tasks"]["accounted"] == 2)
         self.world.move("laptop", 1)
@@ -273,7 +273,7 @@ class Stories:
         began = time.monotonic()
         self.laptop.must("muster status")
         say(f"the first command after waking took {time.monotonic() - began:.1f} s")
-        assert self.laptop.must("muster wait . >&2; cat a.out b.out") == "a\nb\n"
+        assert self.laptop.must("cd study; muster wait . >&2; cat a.out b.out") == "a\nb\n"
         server.must("muster service install master --project thesis --no-reserves --listen '[::]:0'; muster down thesis; muster up thesis")
         assert "--no-reserves" in server.must("cat .local/state/muster/services/muster-master-thesis/*.json")
 

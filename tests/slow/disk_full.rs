@@ -268,8 +268,9 @@ fn local_run_succeeds_when_total_files_exceed_the_disk() {
     // Each of the six 8 MiB inputs fits on the disk, but this 48 MiB input does not.
     fixture.write("large", contents(9).repeat(6));
 
-    let result =
-        fixture.run(format!("run -k cksum ::: {} large", names.join(" ")), LONG).ended_with(1);
+    let result = fixture
+        .run(format!("run -k --sandbox cksum ::: {} large", names.join(" ")), LONG)
+        .ended_with(1);
     assert_eq!(result.stdout, String::from_iter(names.iter().map(|name| fixture.cksum_of(name))));
     let refusal = ClientError::NoRoom { path: "large".into() };
     assert!(result.stderr.contains(&refusal.to_string()), "{result:?}");

@@ -163,9 +163,12 @@ impl<'a> Outputs<'a> {
     /// Returns whether the rule of `output` has created `path`, and the file has changed since the
     /// rule ended.
     fn is_edited(&self, output: &str, path: &str, metadata: &Metadata) -> bool {
-        let has_changed = |owned: &Owned| match owned.names.contains(&Owned::HAS_STATES) {
-            true => !owned.names.contains(&state_of(metadata).hashes(path)[0]),
-            false => !state_of(metadata).is_older_than(self.logged_until_us),
+        let has_changed = |owned: &Owned| {
+            if owned.names.contains(&Owned::HAS_STATES) {
+                !owned.names.contains(&state_of(metadata).hashes(path)[0])
+            } else {
+                !state_of(metadata).is_older_than(self.logged_until_us)
+            }
         };
         let owned = self.owned.get(&name_hash(output)).filter(|owned| owned.owns_only_names);
         metadata.is_file()
