@@ -56,7 +56,9 @@ impl PlanRecorder {
         output_dir: PlaceholderText,
     ) -> Result<PlanRecorder, CommandError> {
         let state = dirs::state()?;
-        snapshots::write_start(&state, part, start, ensemble.seen_files())?;
+        // A snapshot causes a later scan, which a directory that is not sent must be spared.
+        let seen_files = ensemble.seen_files().filter(|files| !files.is_empty());
+        snapshots::write_start(&state, part, start, seen_files)?;
         // `read_at` is set only for a retry.
         let record = part.read_at.map(|_| RunRecord::open(&state, part.run)).transpose()?;
         let mut originals = HashMap::new();
