@@ -276,7 +276,7 @@ fn local_run_succeeds_when_total_files_exceed_the_disk() {
     assert!(result.stderr.contains(&refusal.to_string()), "{result:?}");
 
     // Outputs may also add up to more than the disk's size.
-    let line = "run --workers 2 --array 1-4 --output {}.out 'yes {} | head -c 12M > {}.out; true'";
+    let line = "run --sandbox --workers 2 --array 1-4 --output {}.out 'yes {} | head -c 12M > {}.out; true'";
     fixture.run(line, LONG).ended_with(0);
     for task in 1..=4 {
         assert_eq!(fixture.read(&format!("{task}.out")).len(), 12 << 20);
