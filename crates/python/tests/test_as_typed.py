@@ -60,8 +60,9 @@ def test_a_map_sees_unnamed_files_and_returns_its_results(federation: Federation
     ]:
         Path(name).write_text(text)
     command = "mkdir -p res; sh step.sh ref.fa {s}"
-    results = federation.map(command, s=[1, 2]).check()
-    assert results[1].outputs["res/2.txt"].read_text() == Path("res/1.txt").read_text() == "12"
+    federation.map(command, s=[1]).check()
+    results = federation.map(command, s=[2], in_place=False).check()
+    assert results[0].outputs["res/2.txt"].read_text() == Path("res/1.txt").read_text() == "12"
 
     federation.map(command, s=[3], sandbox=True).check()
     federation.map(command, s=[4], inputs=["hidden.ini"]).check()

@@ -315,7 +315,7 @@ fn files_named_by_a_script_or_option_are_uploaded_once() {
     let [reference, a, spaced] = ["ref.txt", "a.txt", "b c.txt"].map(path);
     let script = format!("cat {reference} {{}} '{spaced}' > out");
     let option = format!("--config={a}");
-    let line = ["--", "sh", "-c", &script, &option, ":::", &reference, "x"];
+    let line = ["--output", "out", "--", "sh", "-c", &script, &option, ":::", &reference, "x"];
     let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
     let mut input_files = InputFiles::default();
     let template = ensemble.template(&mut input_files).expect("the template is built").value;
