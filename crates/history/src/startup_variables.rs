@@ -12,11 +12,17 @@ use muster_proto::text::secrets::is_secret;
 
 use crate::dirs;
 
-/// Adds the names of this process's variables, except secrets.
+/// Set for a service. Its variables are stored ones, and not those of the user's present shell.
+pub const SERVICE_MARK: &str = "MUSTER_IN_SERVICE";
+
+/// Adds the names of this process's variables, except secrets. Does nothing in a service.
 ///
 /// # Errors
 /// Fails if the file cannot be written.
 pub fn record() -> io::Result<()> {
+    if env::var_os(SERVICE_MARK).is_some() {
+        return Ok(());
+    }
     let known_names = read();
     let mut lines = String::new();
     for (name, value) in env::vars_os() {
@@ -25,7 +31,9 @@ pub fn record() -> io::Result<()> {
             lines.extend([&name, "\n"]);
         }
     }
-    let path = dirs::state().map_err(io::Error::other)?.join(FILE_NAME);
+    let state = dirs::state().map_err(io::Error::other)?;
+    dirs::create_private(&state)?;
+    let path = state.join(FILE_NAME);
     fs::File::options()
         .create(true)
         .append(true)

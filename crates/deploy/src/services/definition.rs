@@ -329,6 +329,7 @@ impl ServiceDefinition {
             command.env_clear().envs(environment::unstored_variables());
         }
         command.args(&self.words).envs(&self.environment).current_dir(&self.directory);
+        command.env(muster_history::startup_variables::SERVICE_MARK, "1");
         // Unset a `TMPDIR` that no longer exists. Some hosts create one per login and remove it at
         // reboot.
         if self.environment.get("TMPDIR").is_some_and(|dir| !self.directory.join(dir).is_dir()) {

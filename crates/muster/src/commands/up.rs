@@ -59,6 +59,9 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     // "home" is the site name in a master's certificate.
     account::may_run(Role::Master, "home").map_err(ClusterError::MayNotRunMaster)?;
     Daemon::master(name)?.on_this_host()?;
+    if let Err(error) = muster_history::startup_variables::record() {
+        tracing::warn!(%error, "cannot record the names of the exported variables");
+    }
     // An account that may not run a foreman starts only the master.
     let has_site = account::may_run(Role::Foreman, name).is_ok();
     let site = has_site
