@@ -9,7 +9,9 @@ use std::io;
 use std::path::Path;
 
 use muster_proto::limits::WORD_BYTES_MAX;
-use muster_proto::text::shell::{BASH_OR_SH, line_start, quote};
+use muster_proto::text::shell::{
+    BASH_OR_SH, find_script_operand, is_posix_shell, line_start, quote,
+};
 
 /// Where to look for bash.
 #[derive(Clone, Copy)]
@@ -49,26 +51,9 @@ pub(super) fn wait_for_background_jobs(args: &mut [Cow<'_, [u8]>]) {
 
 /// Returns the index of `COMMAND` in `[env NAME=VALUE...] SHELL [OPTION...] -c COMMAND`.
 fn command_index(args: &[Cow<'_, [u8]>]) -> Option<usize> {
-    let shell_index = args.iter().position(|arg| **arg != *b"env" && !arg.contains(&b'='))?;
-    if !is_shell(&args[shell_index]) {
-        return None;
-    }
-    let mut index = shell_index + 1;
-    loop {
-        index += match &**args.get(index)? {
-            [b'-', b'-', ..] => 1,
-            [b'-', .., b'c'] => return Some(index + 1).filter(|next| *next < args.len()),
-            // These options take a value, as in `-o pipefail`.
-            [b'-' | b'+', .., b'o' | b'O'] => 2,
-            [b'-' | b'+', ..] => 1,
-            _ => return None,
-        };
-    }
-}
-
-fn is_shell(program: &[u8]) -> bool {
-    let name = program.rsplit(|byte| *byte == b'/').next();
-    matches!(name, Some(b"sh" | b"bash" | b"dash" | b"ksh" | b"zsh"))
+    let texts = Vec::from_iter(args.iter().map(|arg| String::from_utf8_lossy(arg)));
+    let shell_index = texts.iter().position(|arg| arg != "env" && !arg.contains('='))?;
+    is_posix_shell(&texts[shell_index]).then(|| find_script_operand(&texts, shell_index))?
 }
 
 /// Returns whether a command has an `&` after which only comments and the ends of compound commands
@@ -100,7 +85,9 @@ fn ends_in_background(command: &[u8]) -> bool {
 pub(super) fn move_long_command_to_file(args: &mut [Cow<'_, [u8]>], dir: &Path) -> io::Result<()> {
     // Matches the three arguments `SHELL -c COMMAND`.
     let is_long_command = |window: &[Cow<'_, [u8]>]| {
-        window[2].len() >= WORD_BYTES_MAX && *window[1] == *b"-c" && is_shell(&window[0])
+        window[2].len() >= WORD_BYTES_MAX
+            && *window[1] == *b"-c"
+            && is_posix_shell(&String::from_utf8_lossy(&window[0]))
     };
     let Some(shell_index) = args.windows(3).position(is_long_command) else {
         return Ok(());

@@ -1,7 +1,7 @@
 //! Downloads the results of tasks to this computer.
 //!
 //! `download` fetches output files, standard output and standard error. `notes` tells the user about
-//! missing inputs and discarded files.
+//! missing programs and unmatched output patterns.
 
 pub mod download;
 pub mod failure_reports;

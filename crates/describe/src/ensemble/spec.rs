@@ -77,13 +77,4 @@ impl EnsembleSpec {
             in_place: self.settings.in_place.as_ref().map(|settings| settings.directory.clone()),
         }
     }
-
-    /// Iterates over the files from which arguments are read.
-    pub fn argument_files(&self) -> impl Iterator<Item = &String> {
-        // `:::` is followed by literal arguments, and `::::` by files that list arguments.
-        let sources = self.command.chunk_by(|_, word| !word.starts_with(":::"));
-        let lists =
-            sources.filter(|source| source[0].starts_with("::::")).flat_map(|source| &source[1..]);
-        lists.chain(&self.each_line).chain(&self.from_csv)
-    }
 }

@@ -33,7 +33,7 @@ pub fn script_positions(arguments: &[impl AsRef<str>]) -> Vec<usize> {
 }
 
 /// Returns the index of the script, if the shell at index `shell` is called with `-c`.
-fn find_script_operand(arguments: &[impl AsRef<str>], shell: usize) -> Option<usize> {
+pub fn find_script_operand(arguments: &[impl AsRef<str>], shell: usize) -> Option<usize> {
     let mut index = shell + 1;
     let mut has_c_option = false;
     loop {

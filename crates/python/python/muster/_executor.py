@@ -84,7 +84,7 @@ class Executor(concurrent.futures.Executor):
         Apptainer image. See :class:`muster.Task`.
     :param in_place: With a queue, run calls in the current directory and with your environment
         variables, like local calls. Only workers that can access the directory run the calls. By
-        default, a call on a queue runs in an empty directory, and its files are discarded.
+        default, a call on a queue runs in an empty directory, and the files that it writes are downloaded.
     :param resume: On a project, a script that is started again after it was killed or has failed
         receives the results of its earlier calls, and computes only the others.
     :param feature: See :class:`muster.Task`, which also describes ``resource``, ``allocation``,

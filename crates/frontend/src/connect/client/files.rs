@@ -232,11 +232,7 @@ impl FileTransfers {
             let mut is_intact = Vec::new();
             answer.read_arrived(1, &mut is_intact).await.map(|_| is_intact)
         };
-        Ok(match exchange.await {
-            Ok(is_intact) => is_intact == [0],
-            // An older master does not know the request, and keeps no record of losses.
-            Err(error) => error == TransferError::Refused(RefusalReason::Protocol),
-        })
+        Ok(exchange.await.is_ok_and(|is_intact| is_intact == [0]))
     }
 
     /// Receives the remaining files of a download, up to the first that cannot be written.

@@ -427,12 +427,7 @@ impl Session {
             .first()
             .is_none_or(|line| matches!(line, Sentence::Text(text) if text.starts_with('{')));
         let is_same_kind = |reply: &ReplySender| matches!(reply, ReplySender::Explained(subject, _) if matches!(subject, ExplainSubject::Tasks(..)) == is_list);
-        // Fall back to any `Explain` request, because a master with wire version 1 answers a list
-        // request with a history.
-        let is_any_explain = |reply: &ReplySender| matches!(reply, ReplySender::Explained(..));
-        if let Some(ReplySender::Explained(_, sender)) =
-            self.take_reply(is_same_kind).or_else(|| self.take_reply(is_any_explain))
-        {
+        if let Some(ReplySender::Explained(_, sender)) = self.take_reply(is_same_kind) {
             sender.send(lines).ok();
         }
     }
