@@ -53,6 +53,7 @@ fn scheduler_with_tasks(children: u32, workers: u32) -> Scheduler {
         needs: muster_proto::Capabilities::NONE,
         start_interval: None,
         template: None,
+        trust: muster_proto::protection::TrustFacts::default(),
     });
     for child in (1..=children).map(ChildId) {
         sched.add_child(child, ChildKind::Foreman, "site", "host");

@@ -184,8 +184,7 @@ class Stories:
             self.mount(disk)
         self.federate()
         self.start_worker(self.node, "first")
-        # To hide its neighbour's keys from carol's tasks, this worker would need the stalled scratch disk.
-        self.start_worker(self.node, "second", options="--hide-keys never")
+        self.start_worker(self.node, "second")
         self.start_worker(self.b, "third")
         task = f"echo {{}} >> {self.ledger}; until [ -e {self.shared}/go ]; do sleep 1; done; yes {{}} | head -c $(({{}} % 2 * 2000000 + 9)) > {{}}.out"
         self.carol.start(f"""sh -c 'muster run --on lab --array 1-24 --output {{}}.out "$0"; echo $? > exit' '{task}'""")

@@ -265,6 +265,7 @@ impl TaskOptions {
             category: self.category.clone().unwrap_or_default(),
             grace: self.grace,
             in_place,
+            has_image: self.has_image(),
             running_max,
             start_interval: self.delay,
             checkpoint: !self.checkpoint.is_empty(),

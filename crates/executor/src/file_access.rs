@@ -1,121 +1,98 @@
-//! Restricts the files that a task can access, so that it cannot read Muster's keys (guarantee P8).
-//! The restriction applies from the task's first instruction. It also applies to files that the
-//! supervisor opens on the task's behalf.
+//! Confines a task to its slot, the system's directories and the allowed paths (guarantee P8).
 //!
-//! Normally, key files and state directories are hidden by a mount namespace or by Landlock, and a
-//! task may access everything else. A confined task (`Protection::Confined`) may access only an
-//! allowlist.
+//! Landlock denies all other files, from the task's first instruction. It does not cover a file's
+//! permissions and times, nor Unix sockets, through which a task could use the account's ssh agent
+//! or batch system. The task therefore also gets a mount namespace that has only the allowed paths.
+//! Where the kernel allows no namespace, the task cannot create Unix sockets instead.
+//!
+//! A slot prepares a [`Restriction`] once, so that starting a task costs a few system calls.
 
 mod landlock_rules;
 mod mounts;
+mod socket_filter;
 
 use std::ffi::OsString;
 use std::fs;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use muster_proto::protection::Protection;
+use rustix::thread::{CapabilitySet, CapabilitySets};
 use serde::{Deserialize, Serialize};
 
-/// The files that a worker's tasks may access.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+use landlock_rules::LandlockRules;
+pub use landlock_rules::{can_confine_guests, has_landlock};
+use mounts::Namespace;
+use socket_filter::SocketFilter;
+
+/// The files that a worker's confined tasks may access.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileAccess {
-    /// The mechanism that enforces the restriction.
-    pub protection: Protection,
-    /// Key files and state directories to hide from tasks. The paths need not exist.
-    pub hidden: Vec<OsString>,
-    /// A directory with symbolic links to daemons' state and keys. The link targets are hidden too.
-    pub state_links: Option<OsString>,
-    /// The paths that confined tasks may read in addition to the system directories.
+    /// The paths that tasks may read in addition to the system directories.
     pub readable: Vec<OsString>,
-    /// The paths that confined tasks may write.
     pub writable: Vec<OsString>,
-}
-
-/// Returns whether the kernel lets this process use `protection`.
-pub fn is_available(protection: Protection) -> bool {
-    match protection {
-        Protection::None => true,
-        Protection::Namespace => mounts::is_available(),
-        Protection::Landlock | Protection::Confined => landlock_rules::is_available(),
-    }
-}
-
-/// The file access restrictions of one process. All paths are canonical.
-#[derive(Debug)]
-pub(super) struct Restriction {
-    protection: Protection,
-    /// The hidden paths. None is nested in another.
-    hidden: Vec<PathBuf>,
-    /// The paths that the process may access, except for their hidden parts.
-    allowed: Vec<(PathBuf, Access)>,
-    /// The paths that the process may access even inside a hidden directory: its slot's directory
-    /// and its software.
-    always_allowed: Vec<(PathBuf, Access)>,
-    working_dir: PathBuf,
+    /// Keys and state, which stay denied even below an allowed path. The paths need not exist.
+    pub hidden: Vec<OsString>,
 }
 
 /// What a process may do with a file or a tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Access {
+pub enum Access {
     /// Read and execute.
     Read,
     /// Read, write and execute.
     Write,
 }
 
-impl Restriction {
-    /// Returns the restrictions of a process that starts in `working_dir`.
-    pub fn new(
-        rules: &FileAccess,
-        always_allowed: Vec<(PathBuf, Access)>,
-        working_dir: PathBuf,
-    ) -> Restriction {
-        let links =
-            rules.state_links.iter().filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
-        // Hide a link's target if it is a file, or a directory that contains credentials.
-        let link_targets = links.map(|link| link.path()).filter(|target| {
-            target.is_file()
-                || ["identity.pem", "authority.key", "rclone.conf"]
-                    .iter()
-                    .any(|name| target.join(name).exists())
-        });
-        let hidden = rules.hidden.iter().map(PathBuf::from).chain(link_targets);
-        let mut hidden: Vec<PathBuf> = hidden.filter_map(|path| path.canonicalize().ok()).collect();
-        hidden.sort();
-        hidden.dedup_by(|descendant, ancestor| descendant.starts_with(ancestor));
-        let allowed: Vec<(&Path, Access)> = if rules.protection == Protection::Confined {
-            let readable =
-                SYSTEM_PATHS.iter().map(Path::new).chain(rules.readable.iter().map(Path::new));
-            let writable = rules.writable.iter().map(Path::new).chain([Path::new(DEVICES)]);
-            readable
-                .map(|path| (path, Access::Read))
-                .chain(writable.map(|path| (path, Access::Write)))
-                .collect()
-        } else {
-            vec![(Path::new("/"), Access::Write)]
+/// A [`FileAccess`] with its paths resolved.
+#[derive(Clone, Debug)]
+pub struct AllowedPaths {
+    /// The allowed paths as they were given, possibly through symbolic links.
+    given: Vec<PathBuf>,
+    hidden: Vec<PathBuf>,
+    /// The paths that the process may access, except for their hidden parts.
+    shared: Vec<(PathBuf, Access)>,
+    /// The paths that the process may access even inside a hidden directory: its slot's directory
+    /// and its software.
+    own: Vec<(PathBuf, Access)>,
+}
+
+impl AllowedPaths {
+    pub fn new(rules: &FileAccess, own: &[(PathBuf, Access)]) -> AllowedPaths {
+        let readable = SYSTEM_PATHS.iter().map(PathBuf::from);
+        let readable = readable.chain(rules.readable.iter().map(PathBuf::from));
+        let writable = rules.writable.iter().map(PathBuf::from).chain([DEVICES.into()]);
+        let shared = readable.map(|path| (path, Access::Read));
+        let shared = Vec::from_iter(shared.chain(writable.map(|path| (path, Access::Write))));
+        let resolve = |paths: &[(PathBuf, Access)]| -> Vec<(PathBuf, Access)> {
+            let resolve =
+                |(path, access): &(PathBuf, Access)| Some((path.canonicalize().ok()?, *access));
+            paths.iter().filter_map(resolve).collect()
         };
-        let allowed = allowed
-            .into_iter()
-            .filter_map(|(path, access)| Some((path.canonicalize().ok()?, access)))
-            .collect();
-        Restriction { protection: rules.protection, hidden, allowed, always_allowed, working_dir }
+        let hidden =
+            Vec::from_iter(rules.hidden.iter().filter_map(|path| fs::canonicalize(path).ok()));
+        let mut resolved = resolve(&shared);
+        resolved.retain(|(path, _)| !hidden.iter().any(|hidden| path.starts_with(hidden)));
+        AllowedPaths {
+            given: shared.iter().chain(own).map(|(path, _)| path.clone()).collect(),
+            hidden,
+            shared: resolved,
+            own: resolve(own),
+        }
     }
 
-    /// Returns whether the task may send signals only to its own processes, on kernels that can
-    /// enforce this.
-    pub fn scopes_signals(&self) -> bool {
-        self.protection != Protection::Namespace
-    }
-
-    /// Returns whether the process may read its working directory.
-    pub fn allows_directory(&self) -> bool {
-        self.allows(&self.working_dir, Access::Read)
+    /// Returns whether the canonical `path` may be accessed.
+    pub fn allows(&self, path: &Path, wanted: Access) -> bool {
+        let covers =
+            |(tree, access): &(PathBuf, Access)| path.starts_with(tree) && *access >= wanted;
+        self.own.iter().any(covers)
+            || self.shared.iter().any(covers)
+                && !self.hidden.iter().any(|hidden| path.starts_with(hidden))
     }
 
     /// Returns whether the process may inherit a file that the supervisor has opened.
-    pub fn allows_file(&self, file: BorrowedFd<'_>, access: Access) -> bool {
+    pub(super) fn allows_file(&self, file: BorrowedFd<'_>, access: Access) -> bool {
         // Allow pipes and sockets, which show up as relative paths such as `pipe:[7]`. Refuse
         // all files in `/proc`. Check any other file against the rules.
         path_of(file).is_ok_and(|path| {
@@ -123,26 +100,61 @@ impl Restriction {
         })
     }
 
-    fn allows(&self, path: &Path, requested_access: Access) -> bool {
-        let covers = |(tree, access): &(PathBuf, Access)| {
-            path.starts_with(tree) && *access >= requested_access
+    /// Returns the last absolute path in `text` that may not be read. The disk is not consulted, so
+    /// the answer does not tell a task which files exist.
+    pub(super) fn find_denied<'a>(&self, text: &'a str) -> Option<&'a str> {
+        let is_separator =
+            |c: char| c.is_whitespace() || c.is_control() || "'\"`‘’:;,=()<>".contains(c);
+        text.rsplit(is_separator).find(|word| {
+            let path = Path::new(word);
+            word.strip_prefix('/').is_some_and(|rest| rest.starts_with(char::is_alphanumeric))
+                && !self.allows(path, Access::Read)
+                && !self.given.iter().any(|given| {
+                    path.starts_with(given)
+                        && !self.hidden.iter().any(|hidden| path.starts_with(hidden))
+                })
+        })
+    }
+}
+
+/// The prepared confinement of a slot's processes.
+#[derive(Debug)]
+pub(super) struct Restriction {
+    pub paths: Arc<AllowedPaths>,
+    landlock: LandlockRules,
+    sockets: SocketBarrier,
+}
+
+/// What keeps a task from the account's Unix sockets.
+#[derive(Debug)]
+enum SocketBarrier {
+    Namespace(Namespace),
+    Filter(SocketFilter),
+}
+
+impl Restriction {
+    /// Prepares the confinement to `paths`. This process must be single-threaded.
+    pub fn new(paths: AllowedPaths) -> io::Result<Restriction> {
+        let (landlock, sockets) = if let Ok(namespace) = Namespace::create(&paths) {
+            (LandlockRules::in_namespace(&paths)?, SocketBarrier::Namespace(namespace))
+        } else {
+            (LandlockRules::on_host(&paths)?, SocketBarrier::Filter(SocketFilter::new()?))
         };
-        self.always_allowed.iter().any(covers)
-            || self.allowed.iter().any(covers)
-                && !self.hidden.iter().any(|hidden| path.starts_with(hidden))
+        Ok(Restriction { paths: Arc::new(paths), landlock, sockets })
     }
 
-    /// Restricts the current process, which must be single-threaded, and enters its working
-    /// directory.
-    pub fn apply(&self) -> io::Result<()> {
-        match self.protection {
-            Protection::None => {}
-            Protection::Namespace => mounts::hide(&self.hidden, &self.always_allowed)?,
-            Protection::Landlock | Protection::Confined => landlock_rules::restrict(self)?,
+    /// Confines the current process, which must be single-threaded, and enters `working_dir`.
+    pub fn apply(&self, working_dir: &Path) -> io::Result<()> {
+        rustix::thread::set_no_new_privs(true)?;
+        match &self.sockets {
+            SocketBarrier::Namespace(namespace) => namespace.enter()?,
+            SocketBarrier::Filter(filter) => filter.apply()?,
         }
-        // Enter the directory last. From a directory that was entered earlier, `..` would bypass
-        // the mounts that cover the hidden paths.
-        std::env::set_current_dir(&self.working_dir)
+        std::env::set_current_dir(working_dir)?;
+        let none = CapabilitySet::empty();
+        let capabilities = CapabilitySets { effective: none, permitted: none, inheritable: none };
+        rustix::thread::set_capabilities(None, capabilities)?;
+        self.landlock.apply()
     }
 }
 
@@ -151,8 +163,15 @@ pub(super) fn path_of(file: BorrowedFd<'_>) -> io::Result<PathBuf> {
     fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 
-/// The system paths that confined tasks may read.
-const SYSTEM_PATHS: [&str; 15] = [
+/// Returns whether this process could change the kernel's settings through `/proc`.
+fn is_privileged() -> bool {
+    rustix::process::geteuid().is_root()
+        || rustix::fs::access("/proc/sysrq-trigger", rustix::fs::Access::WRITE_OK).is_ok()
+}
+
+/// The system paths that confined tasks may read. Those below `/run` and `/var/lib` answer
+/// look-ups of users and hosts.
+const SYSTEM_PATHS: [&str; 18] = [
     "/bin",
     "/etc",
     "/etc/resolv.conf",
@@ -162,13 +181,40 @@ const SYSTEM_PATHS: [&str; 15] = [
     "/libx32",
     "/nix/store",
     "/opt",
-    "/proc",
+    PROCESSES,
+    "/run/systemd/userdb",
     "/sbin",
     "/sys",
     "/usr",
     "/var/cache/fontconfig",
     "/var/lib/sss/mc",
+    "/var/lib/sss/pipes/nss",
+    "/var/run/nscd",
 ];
 
 /// Confined tasks may write here, for devices and shared memory.
 const DEVICES: &str = "/dev";
+/// The account's terminals.
+const TERMINALS: &str = "/dev/pts";
+/// Confined tasks may write to files here, because threads set their names through
+/// `/proc/PID/task/TID/comm`, and CUDA does not start if that fails. Landlock still denies the
+/// memory, variables and open files of processes outside the task.
+const PROCESSES: &str = "/proc";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn denied_path_is_found_in_any_message() {
+        let rules = FileAccess { readable: vec!["/data".into()], ..FileAccess::default() };
+        let paths = AllowedPaths::new(&rules, &[]);
+        for (text, denied) in [
+            ("cat: /home/a/x: Permission denied\n", Some("/home/a/x")),
+            ("File \"/usr/lib/a.py\"\nOSError: [Errno 2] '/srv/b'\n", Some("/srv/b")),
+            ("/bin/sh: /data/c: bad; see https://example.org/d, 1 / 2 or e/f", None),
+        ] {
+            assert_eq!(paths.find_denied(text), denied);
+        }
+    }
+}

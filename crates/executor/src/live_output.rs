@@ -67,7 +67,7 @@ mod tests {
         let slot = tempfile::tempdir().expect("a temporary directory is created");
         let contents: Vec<u8> = (0..OUTPUT_CHUNK_BYTES_MAX + 10).map(|n| n as u8).collect();
         // A slot stores its task's standard output in the file `out`.
-        fs::write(slot.path().join("out"), &contents).expect("the file is written");
+        fs::write(slot.path().join(".stdout"), &contents).expect("the file is written");
         let read_from = |from| {
             read_output(slot.path(), &OutputSource::Stdout, from).expect("the output can be read")
         };
@@ -91,7 +91,7 @@ mod tests {
         symlink(&secret, sandbox.join("link")).expect("the symbolic link is created");
         symlink(temp_dir.path(), sandbox.join("away")).expect("the symbolic link is created");
         symlink("dir", sandbox.join("near")).expect("the symbolic link is created");
-        symlink(&secret, slot.join("err")).expect("the symbolic link is created");
+        symlink(&secret, slot.join(".stderr")).expect("the symbolic link is created");
         rustix::fs::mkfifoat(CWD, sandbox.join("pipe"), rustix::fs::Mode::RWXU)
             .expect("the sandbox entry is created");
         let chunk = read_output(&slot, &file("dir/log"), 5).expect("the output can be read");

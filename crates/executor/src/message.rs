@@ -191,6 +191,8 @@ pub struct SharedSpec {
     pub direct_dir: Option<Vec<u8>>,
     /// The executions' file access restrictions, if any.
     pub file_access: Option<Arc<crate::file_access::FileAccess>>,
+    /// The people behind confined executions. They share nothing in a slot with other people.
+    pub confined_people: Vec<String>,
 }
 
 /// The settings of an execution in the user's directory.
@@ -201,6 +203,8 @@ pub struct InPlaceSpec {
     pub place: InPlace,
     /// A name for the task, the same for all its executions.
     pub task: String,
+    /// Whether the worker could not read the task's variables, which only its own account can.
+    pub lacks_variables: bool,
 }
 
 impl ExecutionSpec {

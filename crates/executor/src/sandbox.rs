@@ -5,7 +5,7 @@
 //!         box/       the sandbox root, normally the task's working directory
 //!         box/here/  the working directory of a task with an input such as `../shared.dat`
 //!         tmp/       TMPDIR
-//!         out  err   standard output and standard error
+//!         .stdout    standard output; `.stderr` is standard error
 //!         spare-N/   sandboxes with other inputs, kept for later attempts
 //!         layer/     the task's changes, if the overlay described below is mounted
 //! ```
@@ -130,6 +130,11 @@ impl Sandbox {
     /// The depth of the working directory below the sandbox root.
     pub fn work_depth(&self) -> usize {
         self.work_depth
+    }
+
+    /// Returns whether an overlay is mounted on the sandbox.
+    pub fn has_layer(&self) -> bool {
+        self.underlying_root.is_some()
     }
 
     /// The descriptor of the working directory.

@@ -15,6 +15,7 @@
 //! `docs/decisions/0002-slot-supervisor.md` explains why each slot has a process, and
 //! `0004-queued-runs.md` explains why executions are queued in that process.
 
+mod confined_tasks;
 mod end_task;
 mod full_disk;
 mod in_place;
@@ -119,6 +120,8 @@ struct SlotSupervisor<'a> {
     /// The settings from the worker's latest `Shared` message. They apply to all executions that
     /// follow.
     shared: Arc<SharedSpec>,
+    /// The [`SharedSpec::confined_people`] of the last execution.
+    confined_people: Vec<String>,
     software: SoftwareDir,
     /// Buffer for reading from the link.
     buffer: Vec<u8>,
@@ -176,6 +179,7 @@ impl<'a> SlotSupervisor<'a> {
             decoder: Decoder::default(),
             queue: VecDeque::new(),
             shared: Arc::new(SharedSpec { umask: Some(worker_umask), ..SharedSpec::default() }),
+            confined_people: Vec::new(),
             software: SoftwareDir::new(request.slot_dir.as_ref(), request.slot),
             buffer: vec![0; READ_BYTES],
             unsent_messages: Vec::new(),
@@ -250,6 +254,7 @@ impl<'a> SlotSupervisor<'a> {
             // Kill the function server before it can access this execution's files.
             self.kill_survivors(None)?;
         }
+        self.separate_people(&execution.shared)?;
         self.assign_cpus(&execution.shared)?;
         let kernel_limits_memory = self.cgroup.limit_memory(execution.memory_bytes_max);
         if let Some(in_place) = &execution.in_place {
@@ -310,10 +315,7 @@ impl<'a> SlotSupervisor<'a> {
                     LinkState::Closed => return Ok(None),
                 }
             }
-            Err(reason) => {
-                self.streams.clear()?;
-                FinishedExecution::not_started(execution.execution_id, reason)
-            }
+            Err(reason) => self.report_failed_start(execution, reason)?,
         };
         self.clean_up(&mut finished)?;
         Ok(Some(finished))
@@ -403,6 +405,7 @@ impl<'a> SlotSupervisor<'a> {
             umask: execution.umask(),
             sandbox: Some((&path, self.temp_path)),
             software,
+            has_own_mounts: self.sandbox.has_layer(),
         };
         let Some(call) = &execution.call else {
             return self.starter.start(execution, &context);
@@ -415,8 +418,9 @@ impl<'a> SlotSupervisor<'a> {
         Ok(self.function_server.insert(server).pid())
     }
 
-    /// Recreates the slot's directory after a task has moved or replaced it.
+    /// Replaces the slot's directory with an empty one.
     fn recreate_slot(&mut self) -> io::Result<()> {
+        self.starter.forget_restriction();
         let new_sandbox =
             Sandbox::create(self.slot_dir, self.sandbox.mounts, self.sandbox.cache_bytes_max)?;
         self.streams = Streams::create(new_sandbox.slot()?)?;
@@ -472,6 +476,7 @@ impl<'a> SlotSupervisor<'a> {
             finished.rss_bytes_max = finished.rss_bytes_max.max(measured);
         }
         [finished.read_bytes, finished.written_bytes] = self.io_counter.take();
+        self.explain_denied_path(execution, &finished.reason)?;
         match self.streams.collect(&self.store, execution)? {
             Ok((stdout, stderr)) => {
                 if is_truncated(&stdout, execution) || is_truncated(&stderr, execution) {

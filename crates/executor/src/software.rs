@@ -37,7 +37,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::process::Pid;
 
-use super::file_access::{Access, FileAccess, Restriction};
+use super::file_access::{Access, AllowedPaths, FileAccess, Restriction};
 use super::message::{ExecutionSpec, ExitReason};
 use super::place_inputs::{staging_failure, unpacking_failure};
 use super::unpack::Unpacker;
@@ -220,9 +220,10 @@ impl UnpackedEnvironment {
         if let Some(rules) = rules {
             // The submitter supplied this program, so it is restricted like a task.
             let writable_paths = [&self.dir, slot_dir].map(|path| (path.to_owned(), Access::Write));
-            let restriction = Restriction::new(rules, writable_paths.into(), self.dir.clone());
+            let restriction = Restriction::new(AllowedPaths::new(rules, &writable_paths))?;
+            let dir = self.dir.clone();
             // SAFETY: the supervisor is single-threaded, so the forked child may allocate.
-            unsafe { command.pre_exec(move || restriction.apply()) };
+            unsafe { command.pre_exec(move || restriction.apply(&dir)) };
         }
         let child = command
             .arg(self.dir.join(CONDA_UNPACK))

@@ -5,8 +5,8 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use muster_proto::protection::Protection;
 use muster_proto::task::SLOT_MARK;
 use muster_proto::task::variables::{BATCH_JOB, TIME_LIMIT_FILE};
 use muster_proto::{Span, os_text};
@@ -14,7 +14,7 @@ use rustix::fs::{Access, AtFlags, FileType, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 use rustix::process::Pid;
 
-use super::file_access::{self, Restriction, path_of};
+use super::file_access::{self, AllowedPaths, Restriction, path_of};
 use super::line_shell::{
     BashLocation, move_long_command_to_file, use_bash, wait_for_background_jobs,
 };
@@ -36,6 +36,10 @@ pub(super) struct ProgramStarter {
     stack: Vec<u128>,
     /// The Landlock ruleset that lets a task signal only its own processes.
     signal_scope: Option<OwnedFd>,
+    /// The confinement of the last confined program, with the paths that were added for it.
+    prepared: Option<(Vec<(PathBuf, file_access::Access)>, Arc<Restriction>)>,
+    /// The paths to which the last program was confined, if it was.
+    pub confined_to: Option<Arc<AllowedPaths>>,
     /// Whether the last program was a shell command that ran in bash.
     pub has_started_bash: bool,
 }
@@ -50,6 +54,8 @@ pub(super) struct ProgramContext<'a> {
     pub sandbox: Option<(&'a str, &'a str)>,
     /// The packed environment or container image in which the program runs.
     pub software: Option<&'a Software>,
+    /// Whether an overlay is mounted for this execution only.
+    pub has_own_mounts: bool,
 }
 
 impl ProgramStarter {
@@ -66,6 +72,8 @@ impl ProgramStarter {
             slot_dir: slot_dir.into(),
             stack: vec![0; STACK_BYTES / size_of::<u128>()],
             signal_scope,
+            prepared: None,
+            confined_to: None,
             has_started_bash: false,
         }
     }
@@ -77,6 +85,8 @@ impl ProgramStarter {
         execution: &ExecutionSpec,
         context: &ProgramContext<'_>,
     ) -> Result<Pid, ExitReason> {
+        self.confined_to = None;
+        let restriction = self.restriction(execution, context)?;
         let mut muster_dirs = self.private_directory_variables(execution);
         let limit_file = self.publish_time_limit(execution, execution.wall_max);
         muster_dirs.extend(limit_file.map(|path| (TIME_LIMIT_FILE, path.display().to_string())));
@@ -113,22 +123,18 @@ impl ProgramStarter {
         for (name, value) in &environment {
             variables.push(&[&os_text::decode(name), b"=", &os_text::decode(value)])?;
         }
-        let restriction = self.restriction(execution, context)?;
         let streams = open_streams(context.dir, &execution.streams)?;
         for (stream, access) in streams.iter().zip([
             file_access::Access::Read,
             file_access::Access::Write,
             file_access::Access::Write,
         ]) {
-            if let Some((stream, restriction)) = stream.as_ref().zip(restriction.as_ref())
-                && !restriction.allows_file(stream.as_fd(), access)
+            if let Some((stream, paths)) = stream.as_ref().zip(self.confined_to.as_ref())
+                && !paths.allows_file(stream.as_fd(), access)
             {
                 return Err(ExitReason::CannotStart(libc::EACCES));
             }
         }
-        // Skip the separate signal ruleset if the file restriction already covers signals, because
-        // a second Landlock ruleset would forbid moving files between directories.
-        let restricts_signals = restriction.as_ref().is_some_and(Restriction::scopes_signals);
         let rlimits =
             execution.in_place.as_ref().map(|execution| execution.place.limits.as_slice());
         let settings = ProcessSettings {
@@ -136,14 +142,16 @@ impl ProgramStarter {
             // A sandbox is already the current directory, and a `Restriction` changes directory
             // itself when it is applied.
             dir: (context.sandbox.is_none() && restriction.is_none()).then_some(context.dir),
-            restriction: restriction.as_ref(),
+            restriction: restriction.as_ref().map(|(restriction, dir)| (&**restriction, &**dir)),
             umask: context.umask,
             streams: streams.each_ref().map(|stream| stream.as_ref().map(AsFd::as_fd)),
             limits: rlimits.unwrap_or_default(),
+            // A restriction covers signals, and a second Landlock ruleset would forbid moving files
+            // between directories.
             signal_scope: self
                 .signal_scope
                 .as_ref()
-                .filter(|_| !restricts_signals)
+                .filter(|_| restriction.is_none())
                 .map(AsFd::as_fd),
         };
         let result = Self::execute(&mut self.stack, &program, &args, &variables, &settings);
@@ -211,37 +219,51 @@ impl ProgramStarter {
         needed.map(|(name, dir_name)| (name, dir(dir_name))).collect()
     }
 
-    /// Builds the program's file access restriction, if it has one.
+    /// Forgets the prepared confinement, because the slot's directory is new.
+    pub fn forget_restriction(&mut self) {
+        self.prepared = None;
+    }
+
+    /// Returns the program's confinement and working directory, if it is confined.
     fn restriction(
-        &self,
+        &mut self,
         execution: &ExecutionSpec,
         context: &ProgramContext<'_>,
-    ) -> Result<Option<Restriction>, ExitReason> {
+    ) -> Result<Option<(Arc<Restriction>, PathBuf)>, ExitReason> {
         let Some(rules) = &execution.shared.file_access else {
             return Ok(None);
         };
-        let software = match context.software {
-            // Run images unrestricted, because Landlock forbids the mounts that they need.
-            Some(Software::Image(_)) if rules.protection == Protection::Landlock => {
-                return Ok(None);
+        let mut own_paths = vec![(self.slot_dir.clone(), file_access::Access::Write)];
+        own_paths
+            .extend(context.sandbox.map(|(_, temp)| (temp.into(), file_access::Access::Write)));
+        match context.software {
+            // Landlock forbids the mounts that an image needs.
+            Some(Software::Image(_)) => return Err(ExitReason::NoDirectory),
+            Some(Software::Environment(path)) => {
+                own_paths.push((path.clone(), file_access::Access::Read))
             }
-            Some(Software::Image(path) | Software::Environment(path)) => {
-                Some((path.clone(), file_access::Access::Read))
+            None => {}
+        }
+        // All of a worker's confined tasks have the same rules.
+        let restriction = match &self.prepared {
+            Some((paths, prepared)) if *paths == own_paths && !context.has_own_mounts => {
+                Arc::clone(prepared)
             }
-            None => None,
+            Some(_) | None => {
+                let restriction = Restriction::new(AllowedPaths::new(rules, &own_paths));
+                Arc::new(restriction.map_err(|error| start_failure(&error))?)
+            }
         };
+        self.prepared = (!context.has_own_mounts).then(|| (own_paths, Arc::clone(&restriction)));
         let directory = match context.sandbox {
             Some((sandbox, _)) => sandbox.into(),
-            None => path_of(context.dir).map_err(|error| start_failure(&error))?,
+            None => match path_of(context.dir) {
+                Ok(path) if restriction.paths.allows(&path, file_access::Access::Read) => path,
+                Ok(_) | Err(_) => return Err(ExitReason::NoDirectory),
+            },
         };
-        let always_allowed =
-            software.into_iter().chain([(self.slot_dir.clone(), file_access::Access::Write)]);
-        let restriction = Restriction::new(rules, always_allowed.collect(), directory);
-        if restriction.allows_directory() {
-            Ok(Some(restriction))
-        } else {
-            Err(ExitReason::NoDirectory)
-        }
+        self.confined_to = Some(Arc::clone(&restriction.paths));
+        Ok(Some((restriction, directory)))
     }
 
     fn execute(

@@ -104,10 +104,20 @@ impl Streams {
 
     /// Returns whether the end of standard error contains the system's "disk full" message.
     pub fn mentions_full_disk(&self) -> io::Result<bool> {
+        Ok(self.end_of_stderr()?.contains("No space left on device"))
+    }
+
+    /// Returns the last lines of standard error.
+    pub fn end_of_stderr(&self) -> io::Result<String> {
         let mut end = [0; ERROR_BYTES as usize];
         let length =
             self.err.file.read_at(&mut end, self.err.bytes()?.saturating_sub(ERROR_BYTES))?;
-        Ok(String::from_utf8_lossy(&end[..length]).contains("No space left on device"))
+        Ok(String::from_utf8_lossy(&end[..length]).into_owned())
+    }
+
+    /// Appends a message of Muster's to standard error, unless the disk is full.
+    pub fn add_message(&mut self, message: &str) {
+        writeln!(self.err.file, "muster: {message}").ok();
     }
 
     /// Syncs both files. A network file system may report a failed write only at this point.
@@ -140,9 +150,9 @@ impl Streams {
 }
 
 /// Name of the standard output file within the slot.
-pub(super) const STDOUT_FILE: &CStr = c"out";
+pub(super) const STDOUT_FILE: &CStr = c".stdout";
 /// Name of the standard error file within the slot.
-pub(super) const STDERR_FILE: &CStr = c"err";
+pub(super) const STDERR_FILE: &CStr = c".stderr";
 
 /// How much of standard error is preallocated and searched for error messages: one disk block.
 const ERROR_BYTES: u64 = 4_096;

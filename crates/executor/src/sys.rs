@@ -3,6 +3,7 @@
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::path::Path;
 
 use muster_proto::Span;
 use rustix::fs::Mode;
@@ -108,8 +109,8 @@ pub(super) struct ProcessSettings<'a> {
     pub limits: &'a [(u8, u64, u64)],
     /// A ruleset from [`create_signal_scope`] to apply to the process.
     pub signal_scope: Option<BorrowedFd<'a>>,
-    /// Limits on the files that the process may access.
-    pub restriction: Option<&'a Restriction>,
+    /// The process's confinement, with its working directory.
+    pub restriction: Option<(&'a Restriction, &'a Path)>,
 }
 
 /// Starts a program in a new process group, with no signals blocked. It inherits all descriptors
@@ -140,7 +141,7 @@ pub(super) unsafe fn spawn_program(
         limits: settings.limits.as_ptr(),
         limits_count: settings.limits.len(),
         signal_scope: settings.signal_scope.map_or(-1, |fd| fd.as_raw_fd()),
-        restriction: settings.restriction.map_or(std::ptr::null(), std::ptr::from_ref),
+        restriction: settings.restriction,
         error: 0,
     };
     let stack_top = stack.as_mut_ptr_range().end;
@@ -162,15 +163,15 @@ pub(super) unsafe fn spawn_program(
 }
 
 /// The data passed to `exec_child`, which stores `errno` in `error` if it fails. A descriptor of -1
-/// or a null `restriction` stands for `None` in `ProcessSettings`.
-struct ExecArgs {
+/// stands for `None` in `ProcessSettings`.
+struct ExecArgs<'a> {
     dir: RawFd,
     umask: u32,
     streams: [RawFd; 3],
     limits: *const (u8, u64, u64),
     limits_count: usize,
     signal_scope: RawFd,
-    restriction: *const Restriction,
+    restriction: Option<(&'a Restriction, &'a Path)>,
     program: *const libc::c_char,
     argv: *const *const libc::c_char,
     environment: *const *const libc::c_char,
@@ -178,7 +179,7 @@ struct ExecArgs {
 }
 
 extern "C" fn exec_child(args: *mut libc::c_void) -> i32 {
-    let args = args.cast::<ExecArgs>();
+    let args = args.cast::<ExecArgs<'_>>();
     // SAFETY: `spawn_program` is suspended and keeps `args` and its pointers valid. This code
     // shares the parent's memory and thread-local storage, so it only makes system calls. The
     // exception is `Restriction::apply` below.
@@ -190,7 +191,9 @@ extern "C" fn exec_child(args: *mut libc::c_void) -> i32 {
         libc::sigprocmask(libc::SIG_SETMASK, empty_mask.as_ptr(), std::ptr::null_mut());
         libc::umask((*args).umask);
         // `apply` may allocate, because the parent is suspended and has no other thread.
-        if let Some(Err(error)) = (*args).restriction.as_ref().map(Restriction::apply) {
+        if let Some(Err(error)) =
+            (*args).restriction.map(|(restriction, dir)| restriction.apply(dir))
+        {
             (&raw mut (*args).error).write_volatile(error.raw_os_error().unwrap_or(libc::EPERM));
             libc::_exit(127);
         }

@@ -16,6 +16,7 @@
 mod allocation;
 mod args;
 mod commands;
+mod custom_dirs;
 mod error;
 mod examples;
 mod help;

@@ -40,6 +40,7 @@ use tokio::sync::{mpsc, watch};
 use crate::catalog::NamePattern;
 
 mod address_book;
+mod admission;
 mod child_links;
 mod event_loop;
 pub(crate) mod journal_writer;
@@ -251,8 +252,8 @@ pub struct Acceptor {
     pub listener: Listener,
     /// For each role, whether its peers count as children or as users.
     pub relations: Vec<(Role, Relation)>,
-    /// The owner of a master's project. This person has owner rights even when connecting with a
-    /// submitter certificate.
+    /// The owner of a master's project, who has owner rights even with a submitter certificate, or
+    /// the person whose account runs a foreman.
     pub owner: Option<String>,
 }
 

@@ -38,7 +38,7 @@ use muster_transport::runtime::stalls::Disk;
 use rustix::fs::Mode;
 use serde::{Deserialize, Serialize};
 
-pub use rclone::{Remote, rclone_configuration};
+pub use rclone::{Remote, check_remotes};
 
 /// A directory or object store that a foreman offers under a name.
 #[derive(Clone, Debug)]

@@ -11,17 +11,17 @@ mod overlay;
 mod owned_job;
 mod parallel_programs;
 mod protected_tasks;
+mod shared_specs;
 mod slot;
+mod slot_requests;
 mod translate;
 mod variable_owners;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use muster_executor::{ForkServer, SharedSpec, ToSupervisor};
-use muster_proto::Resources;
-use muster_proto::task::Template;
+use muster_executor::{ForkServer, ToSupervisor};
 use muster_proto::wire::{OutputChunk, OutputUnavailable};
 use muster_transfer::StoreHandle;
 use muster_transport::runtime::ThreadPool;
@@ -30,6 +30,8 @@ use muster_worker::{ExecutionId, OutputRead, RunnerCommand, RunnerEvent, StartEx
 use tokio::sync::mpsc;
 
 use crate::driver::LocalEffects;
+use shared_specs::{SpecCache, read_private_variables};
+use slot_requests::{SlotRequest, SlotRequests};
 
 pub use gpus::Gpus;
 pub(crate) use left_results::RESULTS_DIR;
@@ -37,7 +39,8 @@ pub use left_results::read_left_results;
 pub use muster_executor::file_access;
 pub use overlay::{Overlay, OverlayRule};
 pub use owned_job::OwnedJob;
-pub use protected_tasks::TaskProtection;
+pub use protected_tasks::{TaskProtection, prolog_software};
+pub use shared_specs::TaskSettings;
 pub use translate::{BaseEnv, EnvSource};
 
 /// Capacity of a slot's request queue. The state machine queues up to 8 attempts in a slot, and
@@ -46,22 +49,17 @@ pub use translate::{BaseEnv, EnvSource};
 /// attempts before the slot has read the earlier requests.
 const SLOT_REQUESTS_MAX: usize = 64;
 
-/// Capacity of `TaskRunner::spec_cache`. It exceeds the usual number of active templates.
-const SPEC_CACHE_MAX: usize = 16;
-
 /// Executes the attempts of one worker.
 #[derive(Debug)]
 pub struct TaskRunner {
     fork_server: Arc<ForkServer>,
-    base_env: BaseEnv,
-    protection: Option<TaskProtection>,
+    settings: Arc<TaskSettings>,
     overlay: OverlayRule,
     gpus: Gpus,
     /// Threads for starting supervisors and reading live output, both of which can block on the
     /// disk.
     threads: ThreadPool,
-    /// Cache of the settings that all executions of a task template share.
-    spec_cache: VecDeque<CachedSpec>,
+    spec_cache: SpecCache,
     store: StoreHandle,
     tasks: Tasks,
     slots: Vec<SlotHandle>,
@@ -76,7 +74,7 @@ pub struct TaskRunner {
 /// A slot, as the task runner sees it.
 #[derive(Debug)]
 struct SlotHandle {
-    requests: mpsc::Sender<ToSupervisor>,
+    requests: mpsc::Sender<SlotRequest>,
     /// The number of unfinished attempts in the slot, running or queued.
     unfinished_executions: usize,
     /// The GPUs of the slot's current attempts, or of its last attempt.
@@ -85,21 +83,11 @@ struct SlotHandle {
     cpus: Vec<u32>,
 }
 
-/// A `SharedSpec`, with the template and the assigned resources from which it was built.
-#[derive(Debug)]
-struct CachedSpec {
-    template: Arc<Template>,
-    resources: Resources,
-    gpus: Vec<u32>,
-    cpus: Vec<u32>,
-    spec: Arc<SharedSpec>,
-}
-
 impl TaskRunner {
     /// Creates a task runner that uses `fork_server` and reports results through `event_sender`.
     pub fn new(
         fork_server: ForkServer,
-        base_env: BaseEnv,
+        settings: TaskSettings,
         gpus: Gpus,
         store: StoreHandle,
         event_sender: mpsc::Sender<RunnerEvent>,
@@ -108,13 +96,11 @@ impl TaskRunner {
             mpsc::channel(muster_proto::limits::RUNS_MAX + 1);
         Self {
             fork_server: Arc::new(fork_server),
-            base_env,
-            protection: None,
+            settings: Arc::new(settings),
             overlay: OverlayRule::NEVER,
             threads: ThreadPool::new("slots", 2),
             gpus,
-
-            spec_cache: VecDeque::new(),
+            spec_cache: SpecCache::default(),
             store,
             tasks: Tasks::new(),
             slots: Vec::new(),
@@ -124,12 +110,6 @@ impl TaskRunner {
             finished_sender,
             event_sender,
         }
-    }
-
-    /// Limits the files that tasks can reach.
-    #[must_use]
-    pub fn with_protection(self, protection: Option<TaskProtection>) -> Self {
-        Self { protection, ..self }
     }
 
     /// Sets when executions get an overlay mount for large inputs on a worker without root.
@@ -160,9 +140,8 @@ impl TaskRunner {
         }
         handle.unfinished_executions += 1;
         self.slot_by_execution.insert(start.execution, slot);
-        let shared = self.shared_spec(start, slot);
-        let execution = translate::execution_spec(start, &self.base_env, shared);
-        self.send_to_slot(slot, ToSupervisor::Execute(Box::new(execution)));
+        let request = self.execute_request(start, slot);
+        self.send_to_slot(slot, request);
     }
 
     /// Takes an idle slot, preferring a slot whose last attempt used the GPUs and CPUs that `start`
@@ -197,43 +176,41 @@ impl TaskRunner {
         });
     }
 
-    /// Returns the cached or newly built `SharedSpec` for an execution's template and resources.
-    fn shared_spec(&mut self, start: &StartExecution, slot: usize) -> Arc<SharedSpec> {
+    /// Returns the request that executes `start` in `slot`.
+    fn execute_request(&mut self, start: &StartExecution, slot: usize) -> SlotRequest {
         let SlotHandle { gpus, cpus, .. } = &self.slots[slot];
-        let is_same = |cached: &CachedSpec| {
-            Arc::ptr_eq(&cached.template, &start.template)
-                && cached.resources == start.resources
-                && cached.gpus == *gpus
-                && cached.cpus == *cpus
-        };
-        if let Some(cached) = self.spec_cache.iter().find(|cached| is_same(cached)) {
-            return Arc::clone(&cached.spec);
-        }
+        let entry = self.spec_cache.entry(start, gpus, cpus);
         // In a job of several nodes, the batch system assigns the GPUs.
-        let variables = if self.base_env.owned_job.is_some() {
-            Vec::new()
-        } else {
-            self.gpus.environment(gpus)
-        };
-        let shared = translate::shared_spec(start, &self.base_env, variables);
-        let shared = Arc::new(SharedSpec {
-            file_access: self
-                .protection
-                .as_ref()
-                .and_then(|protection| protection.access_for(&start.template)),
-            ..shared
-        });
-        if self.spec_cache.len() == SPEC_CACHE_MAX {
-            self.spec_cache.pop_front();
+        let owns_job = self.settings.base_env.owned_job.is_some();
+        let gpu_variables = || if owns_job { Vec::new() } else { self.gpus.environment(gpus) };
+        if start.template.private_variables.is_none() {
+            entry.get_or_init(|| Arc::new(self.settings.shared_spec(start, gpu_variables())));
         }
-        self.spec_cache.push_back(CachedSpec {
-            template: Arc::clone(&start.template),
-            resources: start.resources,
-            gpus: gpus.clone(),
-            cpus: cpus.clone(),
-            spec: Arc::clone(&shared),
-        });
-        shared
+        if let Some(shared) = entry.get() {
+            let execution =
+                translate::execution_spec(start, &self.settings.base_env, Arc::clone(shared));
+            return SlotRequest::Ready(ToSupervisor::Execute(Box::new(execution)));
+        }
+        let gpu_variables = gpu_variables();
+        let settings = Arc::clone(&self.settings);
+        let threads = self.threads.clone();
+        let mut start = start.clone();
+        SlotRequest::Unprepared(Box::pin(async move {
+            let template = Arc::clone(&start.template);
+            if entry.get().is_none()
+                && let Ok(Some(template)) =
+                    threads.run(move || read_private_variables(&template)).await
+            {
+                start.template = Arc::new(template);
+                entry.get_or_init(|| Arc::new(settings.shared_spec(&start, gpu_variables)));
+            }
+            let shared = entry.get().cloned().unwrap_or_default();
+            let mut execution = translate::execution_spec(&start, &settings.base_env, shared);
+            if let Some(in_place) = &mut execution.in_place {
+                in_place.lacks_variables = entry.get().is_none();
+            }
+            ToSupervisor::Execute(Box::new(execution))
+        }))
     }
 
     fn add_slot(&mut self) -> usize {
@@ -242,12 +219,12 @@ impl TaskRunner {
         let slot = slot::SlotTask {
             number: u32::try_from(number).unwrap_or(u32::MAX),
             fork_server: Arc::clone(&self.fork_server),
-            requests: requests_receiver,
+            requests: SlotRequests::new(requests_receiver),
             store: self.store.clone(),
             finished_executions: self.finished_sender.clone(),
             event_sender: self.event_sender.clone(),
             overlay: self.overlay,
-            owned_job: self.base_env.owned_job.clone(),
+            owned_job: self.settings.base_env.owned_job.clone(),
             threads: self.threads.clone(),
             confinements: overlay::KnownConfinements::default(),
         };
@@ -264,11 +241,11 @@ impl TaskRunner {
     /// Sends a request to the slot of `execution`. Ignored if the execution has finished.
     fn send_to_execution(&self, execution: ExecutionId, request: ToSupervisor) {
         if let Some(slot) = self.slot_by_execution.get(&execution) {
-            self.send_to_slot(*slot, request);
+            self.send_to_slot(*slot, SlotRequest::Ready(request));
         }
     }
 
-    fn send_to_slot(&self, slot: usize, request: ToSupervisor) {
+    fn send_to_slot(&self, slot: usize, request: SlotRequest) {
         if let Err(error) = self.slots[slot].requests.try_send(request) {
             tracing::error!(slot, %error, "a slot supervisor accepts no requests");
         }
@@ -296,7 +273,7 @@ impl LocalEffects<RunnerCommand> for TaskRunner {
             RunnerCommand::FreeSpace => {
                 for slot in &self.slots {
                     // Skip a slot whose queue is full. The next `FreeSpace` command reaches it.
-                    slot.requests.try_send(ToSupervisor::DropIdleCopies).ok();
+                    slot.requests.try_send(SlotRequest::Ready(ToSupervisor::DropIdleCopies)).ok();
                 }
             }
         }

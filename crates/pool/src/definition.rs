@@ -20,7 +20,11 @@ pub struct Definition {
     /// If set, the workers run only this person's tasks.
     #[serde(default)]
     pub person: Option<String>,
-    /// `muster worker` options that restrict which files tasks can access.
+    /// The names in the federation of the account that runs the pool, whose workers trust them. The
+    /// pool's driver sets them from its keys.
+    #[serde(skip, default = "only_owner")]
+    pub account_people: Vec<String>,
+    /// `muster worker` options that say whom to trust, and which files confined tasks can access.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub protection: Vec<String>,
     /// The `muster worker` option that controls overlay mounts. `None` uses the default.
@@ -111,6 +115,10 @@ pub struct Definition {
     pub resumed: u32,
 }
 
+fn only_owner() -> Vec<String> {
+    vec![muster_proto::served_people::OWNER.to_owned()]
+}
+
 /// Where workers run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -178,6 +186,7 @@ impl Definition {
             idle_ms: system.default_idle_ms(),
             system,
             person: None,
+            account_people: only_owner(),
             protection: Vec::new(),
             overlay: None,
             worker_options: Vec::new(),

@@ -1,7 +1,7 @@
 //! Generates the part of a job script that runs the prolog: the user's shell commands that prepare
 //! the environment before the worker starts.
 
-use muster_proto::task::variables::PROLOG_VARIABLES;
+use muster_proto::task::variables::{PATHS_BEFORE_PROLOG, PROLOG_VARIABLES, SEARCH_PATHS};
 use muster_proto::text::shell::quote;
 
 use crate::Definition;
@@ -43,6 +43,7 @@ pub(crate) fn prolog_lines(definition: &Definition, prolog: &str) -> String {
         r#"muster_prolog={}
 muster_checked={}
 muster_failed() {{ printf 'muster: {FAILURE_PREFIX}`%s` ended with code %s\n' "$1" "$2" >&2; {on_failure}; }}
+export {PATHS_BEFORE_PROLOG}="${{{}-}}"
 muster_inherited=$(echo; command -p env; echo .)
 if [ "${{1-}}" = --login ]; then
 {}else
@@ -56,6 +57,7 @@ export {PROLOG_VARIABLES}
 "#,
         quote(prolog),
         quote(&unguarded_statements(prolog)),
+        SEARCH_PATHS.join("-}:${"),
         include_str!("prolog.bash"),
         quote(&assigned_names(prolog)),
     )

@@ -315,6 +315,7 @@ fn check_fit(tasks: &WaitingTasks, worker: &WorkerLimits) -> Result<(), String> 
             tasks.span.0.div_ceil(1_000_000),
             worker.time.unwrap_or_default().0 / 1_000_000
         ),
+        Misfit::Confinement(refusal) => refusal.to_string(),
         Misfit::Directory => {
             "tasks run in place, in a directory that its workers do not see".to_owned()
         }

@@ -127,6 +127,7 @@ fn worker_command(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
     ];
     let mut options = exit_options(definition, job);
     options.extend(definition.person.iter().map(|person| format!("--for={person}")));
+    options.extend(definition.account_people.iter().map(|person| format!("--trust={person}")));
     options.extend(files.hidden.iter().map(|path| format!("--hide={path}")));
     options.extend_from_slice(&definition.protection);
     options.extend(definition.overlay.clone());

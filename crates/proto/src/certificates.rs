@@ -237,6 +237,10 @@ pub struct TrustList {
     /// The certificates of the authorities that are trusted, newest first.
     pub authorities: Vec<Vec<u8>>,
     pub revoked: Vec<RevokedKey>,
+    /// The members' keys that the owner has allowed to run a standby, each with the project. Such a
+    /// master counts as the owner's own. Encoded after the other fields, and only if there are any.
+    #[serde(skip)]
+    pub standbys: Vec<(Digest, String)>,
 }
 
 /// A revoked key. The revocation also covers every certificate that was requested with this key.
@@ -255,12 +259,20 @@ pub struct RevokedKey {
 impl TrustList {
     /// Encodes the list. The authority's signature covers these bytes.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).unwrap_or_default()
+        let encoded = match &self.standbys[..] {
+            [] => postcard::to_stdvec(self),
+            standbys => postcard::to_stdvec(&(self, standbys)),
+        };
+        encoded.unwrap_or_default()
     }
 
     /// Decodes a list; `None` for malformed input, trailing bytes or an exceeded limit.
     pub fn decode(bytes: &[u8]) -> Option<TrustList> {
-        let list: TrustList = decode(bytes)?;
+        let with_standbys = || {
+            let (list, standbys): (TrustList, _) = decode(bytes)?;
+            Some(TrustList { standbys, ..list })
+        };
+        let list = decode(bytes).or_else(with_standbys)?;
         let is_valid_reason =
             |text: &str| text.len() <= REASON_BYTES_MAX && !text.contains(char::is_control);
         let are_reasons_valid = list.revoked.iter().all(|key| is_valid_reason(&key.reason));
@@ -302,10 +314,13 @@ pub fn derived_lifetime_ms(holder: &Peer, wanted: &Peer) -> Option<u64> {
         (Role::Master, Role::Submitter) => {
             (is_same_site && holder.name == wanted.name).then_some(CERTIFICATE_LIFE_MS)
         }
-        (Role::Master | Role::Foreman | Role::Catalog, Role::Observer) => {
+        (Role::Foreman | Role::Catalog, Role::Observer) => {
             is_same_site.then_some(CERTIFICATE_LIFE_MS)
         }
-        (Role::Master, Role::Foreman | Role::Worker | Role::Catalog | Role::User)
+        (
+            Role::Master,
+            Role::Foreman | Role::Worker | Role::Catalog | Role::User | Role::Observer,
+        )
         | (Role::Foreman, Role::Master | Role::Catalog | Role::User | Role::Submitter)
         | (
             Role::Worker,

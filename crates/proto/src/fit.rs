@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::counted::Counted;
 use crate::nodes::JobLayout;
+use crate::protection::{Protection, Unconfinable};
 use crate::task::Template;
 use crate::wire::WaitingTasks;
 use crate::{Resources, Span};
@@ -40,6 +41,9 @@ pub struct WorkerLimits {
     /// The directories that the worker cannot access, identified by [`place_id`]. They matter to
     /// in-place tasks, which run in the submitter's directory instead of a sandbox.
     pub unseen_places: BTreeSet<u64>,
+    /// `None` for a worker that trusts everybody.
+    #[serde(default)]
+    pub protection: Option<Protection>,
 }
 
 /// How much remaining time a task needs on a worker, inferred from batch jobs that ended before the
@@ -89,6 +93,7 @@ pub enum Misfit {
     Time,
     /// The worker cannot access the directory in which the task runs.
     Directory,
+    Confinement(Unconfinable),
 }
 
 impl Request {
@@ -163,6 +168,11 @@ impl WaitingTasks {
     /// Returns why an idle worker that has been connected for `age` cannot run these tasks, or
     /// `None` if it can.
     pub fn misfit(&self, worker: &WorkerLimits, age: Span) -> Option<Misfit> {
+        if let Some(protection) = &worker.protection
+            && let Err(refusal) = protection.treat(self.submitter.as_deref(), &self.trust)
+        {
+            return Some(Misfit::Confinement(refusal));
+        }
         if self.request().times_in(&worker.shape, &worker.counted) == 0 {
             let shortfall = self.resources.minus(&worker.shape);
             let checks = [

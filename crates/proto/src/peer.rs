@@ -46,8 +46,7 @@ impl Role {
         Role::PEOPLE.contains(&self)
     }
 
-    /// Returns whether this role may submit tasks. Anyone who may do so can run programs under the
-    /// workers' Unix account.
+    /// Returns whether this role may submit tasks.
     pub fn may_submit(self) -> bool {
         matches!(self, Role::User | Role::Submitter)
     }

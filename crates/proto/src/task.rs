@@ -12,6 +12,7 @@ mod direct_files;
 mod exported;
 mod lease_ahead;
 mod overlay;
+mod private_variables;
 mod progress;
 pub mod variables;
 
@@ -49,6 +50,8 @@ pub struct Template {
     pub environment: Vec<(String, String)>,
     /// The variables that the submitter had exported.
     pub exported: ExportedVariables,
+    /// For in-place tasks, the digest of the file in their marker that holds both kinds of variables.
+    pub private_variables: Option<crate::Digest>,
     /// Files that every task of the template gets.
     pub inputs: Vec<InputFile>,
     /// Files that every task of the template returns.
@@ -77,6 +80,8 @@ pub struct Template {
     pub checkpoint_interval: Option<Span>,
     /// The packed environment or image in which the programs run. It is not placed in the sandbox.
     pub software: Option<Box<InputFile>>,
+    /// Whether the software of the template or of its tasks is a container image.
+    pub has_image: bool,
     /// The features that a worker must have.
     pub features: Vec<String>,
     /// How the resources for a first attempt are chosen.
@@ -88,6 +93,9 @@ pub struct Template {
     pub keep_failed: Option<Span>,
     /// The invited person who submitted the tasks; `None` for the owner. Set by the master.
     pub submitter: Option<String>,
+    /// The invited person whose host runs the tasks' master; `None` for the owner. The master's
+    /// child sets it from the master's certificate.
+    pub master_operator: Option<String>,
     /// The job description, if the tasks were submitted through the `sbatch` emulation. The master
     /// copies the description into each task's record. Outcomes of these tasks are not kept for
     /// delivery, because batch users query their jobs instead.
@@ -166,6 +174,8 @@ tagged_fields!(Template {
         excluded_paths,
         nodes,
         exported,
+        master_operator,
+        private_variables,
     ],
     ignorable: [
         allocation,
@@ -180,7 +190,8 @@ tagged_fields!(Template {
         failure_limit,
         submitted_options,
         first_template,
-        umask
+        umask,
+        has_image
     ],
     json: legacy::task::Template,
 });

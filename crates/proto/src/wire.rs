@@ -128,6 +128,8 @@ pub enum CloseCode {
     Revoked = 10,
     /// Another process is running with a copy of the peer's state. Since version 5.
     OtherCopy = 11,
+    /// The peer's invitation does not hold for this project or site.
+    NotInvited = 12,
 }
 
 /// Whether a peer of `role` may send frames of `kind`. Anything not listed here is denied.

@@ -23,7 +23,7 @@ use muster_proto::limits::WORKER_GRACE;
 use muster_proto::machine::Deadline;
 use muster_proto::protection::{Protection, ProtectionCounts};
 use muster_proto::wire::Offer;
-use muster_proto::{Capabilities, LinkId, MasterId, Peer, Role, Span, TaskKey, TemplateId, Time};
+use muster_proto::{LinkId, MasterId, Peer, Role, Span, TaskKey, TemplateId, Time};
 
 use crate::{ChildId, ChildKind, Scheduler, SeqMap, SiteGrace};
 
@@ -255,15 +255,7 @@ impl ChildRegistry {
                 entry.workers_with_features.clone_from(&offer.featured);
                 entry.is_stalled = offer.is_stalled;
                 entry.sites.clone_from(&offer.sites);
-                // Workers of earlier releases count as not hiding keys from tasks. They are
-                // recognised by their lack of `LEASES_AHEAD`, an otherwise unrelated capability.
-                let is_legacy_worker = entry.peer.role == Role::Worker
-                    && !offer.capabilities.contains(Capabilities::LEASES_AHEAD);
-                entry.protection = if is_legacy_worker {
-                    vec![(Protection::None, 1)]
-                } else {
-                    offer.protection.clone()
-                };
+                entry.protection.clone_from(&offer.protection);
             }
         }
     }
@@ -276,7 +268,7 @@ impl ChildRegistry {
         })
     }
 
-    /// Returns how many connected workers use each mechanism to protect keys from tasks.
+    /// Returns how many connected workers have each protection.
     pub fn protection(&self) -> ProtectionCounts {
         Protection::sum(self.linked().flat_map(|(_, child)| &child.protection))
     }

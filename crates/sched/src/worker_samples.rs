@@ -52,10 +52,13 @@ impl WorkerSamples {
                 .map(|(counted_worker, _)| counted_worker.counted.clone())
                 .unwrap_or_default(),
             features: features.cloned().collect(),
+            protection: offer.protection.first().map(|(protection, _)| protection.clone()),
             ..WorkerLimits::default()
         };
         // Each encoded name has 3 bytes of overhead.
-        if limits.features.iter().map(|name| name.len() + 3).sum::<usize>() > FEATURES_BYTES_MAX {
+        let trusted = limits.protection.iter().flat_map(|protection| &protection.trusted);
+        let names = limits.features.iter().chain(trusted);
+        if names.map(|name| name.len() + 3).sum::<usize>() > NAMES_BYTES_MAX {
             return;
         }
         sched.complete_limits(worker, &mut limits);
@@ -76,6 +79,6 @@ impl WorkerSamples {
     }
 }
 
-/// The maximum encoded size of one worker's feature names. A worker that exceeds it is not
+/// The maximum encoded size of the names in one worker's limits. A worker that exceeds it is not
 /// sampled, because all samples are sent to the pool in one frame.
-const FEATURES_BYTES_MAX: usize = 4 << 10;
+const NAMES_BYTES_MAX: usize = 4 << 10;

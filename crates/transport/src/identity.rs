@@ -15,11 +15,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_proto::Peer;
 use muster_proto::certificates::life_cycle::CLOCK_SLACK_MS;
 use muster_proto::certificates::{CERTIFICATE_LIFE_MS, CertificateRefusal};
 use muster_proto::diagnostic::Diagnostic;
 use muster_proto::peer::is_name;
-use muster_proto::{Digest, Peer};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SubjectPublicKeyInfo,
@@ -32,6 +32,7 @@ mod credentials;
 mod invitations;
 mod key_files;
 pub(crate) mod members;
+mod membership;
 mod peer;
 pub(crate) mod requests;
 mod revocations;
@@ -45,6 +46,7 @@ pub use contacts::Contact;
 pub use credentials::{Credentials, PemError};
 pub use invitations::{InvalidToken, Invitation, Token};
 pub use members::JoinedMember;
+pub(crate) use membership::{Membership, UNKNOWN_OPERATOR};
 pub use peer::{CertificateError, peer_of};
 pub(crate) use peer::{is_applicant, keys_of, peer_of_chain};
 pub use sources::RenewalReport;
@@ -180,7 +182,7 @@ impl Authority {
         lifetime: Duration,
     ) -> Result<Credentials, IdentityError> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
-        let leaf = self.certify(&key, identity, None, lifetime)?;
+        let leaf = self.certify(&key, identity, &Membership::default(), lifetime)?;
         let key =
             PrivateKeyDer::try_from(key.serialize_der()).map_err(|_| IdentityError::NoRandom)?;
         let certificate = Certificate::new(leaf, key, self.certificate.clone(), None);
@@ -201,16 +203,20 @@ impl Authority {
         identity: &Peer,
     ) -> Result<CertificateDer<'static>, IdentityError> {
         let key = SubjectPublicKeyInfo::from_der(&spki_of(leaf)?)?;
-        self.certify(&key, identity, None, Duration::from_millis(CERTIFICATE_LIFE_MS))
+        self.certify(
+            &key,
+            identity,
+            &Membership::default(),
+            Duration::from_millis(CERTIFICATE_LIFE_MS),
+        )
     }
 
-    /// Issues a certificate for `key`. If a joined host requested it for one of its processes,
-    /// `host_key` is the digest of that host's own key, and is recorded in the certificate.
+    /// Issues a certificate for `key`.
     fn certify(
         &self,
         key: &impl PublicKeyData,
         identity: &Peer,
-        host_key: Option<Digest>,
+        membership: &Membership,
         lifetime: Duration,
     ) -> Result<CertificateDer<'static>, IdentityError> {
         for name in [&identity.site, &identity.name] {
@@ -223,10 +229,7 @@ impl Authority {
             self.federation, identity.site, identity.role, identity.name
         );
         let mut params = certificate_params(&identity.to_string(), lifetime);
-        if let Some(host_key) = host_key {
-            let unit = DnType::OrganizationalUnitName;
-            params.distinguished_name.push(unit, host_key.to_string());
-        }
+        membership.add_to(&mut params.distinguished_name);
         params.subject_alt_names =
             vec![SanType::DnsName(SERVER_NAME.try_into()?), SanType::URI(uri.as_str().try_into()?)];
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

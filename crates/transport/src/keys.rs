@@ -125,6 +125,30 @@ impl Keys {
     }
 }
 
+/// Returns the names under which the account with the keys in `dir` acts in its federation. Its
+/// workers trust these people.
+pub fn account_people(dir: &Path) -> Vec<String> {
+    let Ok(roles) = roles::open_all(dir) else {
+        return Vec::new();
+    };
+    let names = roles.iter().filter_map(|host| person_of(host.credentials.peer()));
+    let mut people = Vec::from_iter(names.map(str::to_owned));
+    let is_added =
+        |host: &JoinedHost| dir.join(added_by_file(host.credentials.federation())).exists();
+    if roles.first().is_none_or(is_added) {
+        people.push(OWNER.to_owned());
+    }
+    people.sort();
+    people.dedup();
+    people
+}
+
+/// Returns the name of the file in a key directory which says that the owner of `federation` has
+/// set it up, for example with `muster site add`.
+pub fn added_by_file(federation: &str) -> String {
+    format!("added-by-{federation}")
+}
+
 /// Runs `request` to completion on a new thread. A separate thread is needed because the caller may
 /// already be inside an async runtime.
 ///

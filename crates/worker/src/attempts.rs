@@ -117,7 +117,9 @@ impl Worker {
         // for one execution.
         let meets_requirements = suffice(&self.config.features, &template)
             && template.request().times_in_counted(&self.devices.counted) > 0;
-        if !self.config.people.allow(&template) || !meets_requirements {
+        let is_unconfinable = (self.protection.as_ref())
+            .is_some_and(|protection| protection.treat_template(&template).is_err());
+        if !self.config.people.allow(&template) || !meets_requirements || is_unconfinable {
             // Report the attempt as lost instead of failed, because another worker may be able to
             // run it.
             return self.report(attempt, AttemptEnd::Lost(Loss::NotServed));

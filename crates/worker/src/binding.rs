@@ -5,27 +5,24 @@
 //! switches the binding off.
 
 use muster_proto::task::ExportedVariables;
-
-/// The binding variables defined by the OpenMP standard, GCC and Intel's compilers.
-pub const VARIABLES: [&str; 4] =
-    ["OMP_PROC_BIND", "OMP_PLACES", "GOMP_CPU_AFFINITY", "KMP_AFFINITY"];
+use muster_proto::task::variables::BINDING;
 
 /// Returns whether an environment asks for binding, or `None` if it has none of the variables.
 pub fn is_requested(environment: &[(String, String)]) -> Option<bool> {
-    let settings = environment.iter().filter(|(name, _)| VARIABLES.contains(&name.as_str()));
+    let settings = environment.iter().filter(|(name, _)| BINDING.contains(&name.as_str()));
     settings.map(|(_, value)| !is_off(value)).max()
 }
 
 /// Like [`is_requested`], for the variables that a submitter has exported.
 pub fn is_exported(exported: &ExportedVariables) -> Option<bool> {
-    VARIABLES.iter().filter_map(|name| exported.get(name)).map(|value| !is_off(value)).max()
+    BINDING.iter().filter_map(|name| exported.get(name)).map(|value| !is_off(value)).max()
 }
 
 /// Edits a task's environment so that its binding stays within `cpus`, or switches the binding off
 /// if `cpus` is empty.
 pub fn confine(environment: &mut Vec<(String, String)>, cpus: &[u32]) {
     environment.retain_mut(|(name, value)| {
-        if !VARIABLES.contains(&name.as_str()) || is_off(value) {
+        if !BINDING.contains(&name.as_str()) || is_off(value) {
             return true;
         }
         if name == "OMP_PROC_BIND" {

@@ -62,7 +62,7 @@ use muster_proto::machine::{
     Deadline, FetchResult, Gate, Input, Machine, Never, Output, Relation, StoreEvent,
 };
 use muster_proto::outcome::{AttemptEnd, AttemptReport, RunResult};
-use muster_proto::protection::{Protection, ProtectionCounts};
+use muster_proto::protection::Protection;
 use muster_proto::served_people::ServedPeople;
 use muster_proto::task::{FileRef, Template};
 use muster_proto::wire::{CloseCode, Frame, Offer, StatusReply, TaskCounts};
@@ -161,7 +161,8 @@ pub struct Worker {
     /// The masters that have been this worker's parent, used to detect a recreated project.
     direct_masters: replaced_project::DirectMasters,
     /// How well this worker shields private keys from tasks, as reported to its parent.
-    protection: ProtectionCounts,
+    /// `None` if the worker trusts everybody.
+    protection: Option<Protection>,
     search_paths_hash: u64,
     /// Activity reports. `None` if nothing displays them, as in simulations.
     activity: Option<Box<activity::ActivityReports>>,
@@ -213,7 +214,7 @@ impl Worker {
             is_stalled: false,
             returned_in_stall: BTreeSet::new(),
             direct_masters: replaced_project::DirectMasters::default(),
-            protection: Vec::new(),
+            protection: None,
             search_paths_hash: 0,
             activity: None,
             linger: Linger::default(),
@@ -247,11 +248,10 @@ impl Worker {
         !self.results.is_empty()
     }
 
-    /// Sets the key protection that the worker reports to its parent and to users.
+    /// Sets whom the worker trusts. It refuses other people's tasks unless it can confine them.
     #[must_use]
     pub fn with_protection(mut self, protection: Option<Protection>) -> Self {
-        // The entry is (protection, number of workers).
-        self.protection = Vec::from_iter(protection.map(|protection| (protection, 1)));
+        self.protection = protection;
         self
     }
 
@@ -471,7 +471,7 @@ impl Worker {
             tasks: Box::new(tasks),
             links: parent.map(|parent| parent_link_status(&parent.peer)).collect(),
             cache: Box::new(self.cache.status()),
-            protection: self.protection.clone().into(),
+            protection: self.protection.iter().map(|own| (own.clone(), 1)).collect(),
             ..StatusReply::default()
         }
     }
@@ -501,7 +501,7 @@ impl Worker {
             processor_level,
             capabilities: muster_proto::Capabilities::ALL,
             sites: Vec::new(),
-            protection: self.protection.clone(),
+            protection: self.protection.iter().map(|own| (own.clone(), 1)).collect(),
             is_disk_full: false,
             is_stalled: self.is_stalled,
             search_paths: self.search_paths_hash,

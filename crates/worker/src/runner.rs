@@ -64,7 +64,7 @@ pub enum RunnerEvent {
 }
 
 /// An attempt for the task runner to start.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct StartExecution {
     pub execution: ExecutionId,
     /// The execution behind which this execution is queued. When that execution ends, this
@@ -109,7 +109,7 @@ pub struct StartExecution {
 }
 
 /// The checkpoint settings of an attempt.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct CheckpointSettings {
     /// The checkpoint to resume from. Empty for the first attempt.
     pub previous: Checkpoint,

@@ -6,11 +6,10 @@ use std::path::PathBuf;
 
 use clap::Args;
 use muster_describe::task_options::values::parse_name;
-use muster_node::storage::{DataLocation, DataOffer, Remote, rclone_configuration};
+use muster_node::storage::{DataLocation, DataOffer, Remote, check_remotes};
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 
 use crate::notice::{Notice, notify};
-use crate::task_protection::register_hidden;
 
 /// The data of a site.
 #[derive(Args, Debug)]
@@ -111,15 +110,9 @@ impl OfferedDataArgs {
                 .ok_or_else(|| InvalidOffer::UnknownName(name.clone()))?
                 .is_writable = true;
         }
-        if !self.remote_data.is_empty()
-            && let Some(file) =
-                rclone_configuration(self.remote_data.iter().map(|(_, remote)| remote))
-                    .map_err(InvalidOffer::Rclone)?
-        {
-            // rclone replaces the file when it renews a token, so hide the whole directory if it is
-            // dedicated to rclone.
-            let rclone_dir = file.parent().filter(|_| file.ends_with("rclone/rclone.conf"));
-            register_hidden(rclone_dir.unwrap_or(&file));
+        if !self.remote_data.is_empty() {
+            check_remotes(self.remote_data.iter().map(|(_, remote)| remote))
+                .map_err(InvalidOffer::Rclone)?;
         }
         for (name, remote) in &self.remote_data {
             // Only warn, because a foreman must also start during an outage of the store.

@@ -25,9 +25,6 @@ pub fn select(site: &Site) -> Result<(), CommandError> {
         .iter()
         .any(|member| member.role == Role::Foreman && member.site == site.name);
     if SiteKeys::find(&site.name).is_some() || !joined_with_account_keys {
-        // Tasks must not read the account's keys. The site's workers do not know where those keys
-        // are, so add the directory to the list of paths that workers hide.
-        crate::task_protection::register_hidden_dir(&dirs::keys()?);
         SiteKeys::named(&site.name)?.select();
     }
     Ok(())
@@ -55,10 +52,18 @@ pub fn check_federation(site: &Site, federation: &str) -> Result<(), CommandErro
     Ok(())
 }
 
+/// Makes the site's workers trust the federation's owner, who has just logged in to this account.
+pub fn trust_owner(federation: &str) -> Result<(), CommandError> {
+    let path = dirs::keys()?.join(muster_transport::keys::added_by_file(federation));
+    private_file::write(&path, &federation)?;
+    Ok(())
+}
+
 /// Saves the site's tunnel settings. Also records the host and project names, which later commands
 /// use to find the site's keys.
 pub fn save_site_settings(wanted: &Wanted) -> Result<(), CommandError> {
     let keys = dirs::keys()?;
+    trust_owner(&wanted.federation)?;
     match &wanted.route {
         Some(settings) => private_file::write(&route::settings_file(&keys), settings)?,
         // Keep the settings of a tunnel that this account opens with its own ssh login.

@@ -40,8 +40,11 @@ pub fn allow_standby(
     site: &str,
     master: &MasterLocation,
 ) -> Result<(), CommandError> {
-    let mut keys = standby_keys(authority, site)?.into_iter();
-    keys.try_for_each(|key| primary::request(master, &CopyRequest::AllowStandby(key)).map(drop))
+    for key in standby_keys(authority, site)? {
+        let (project, _) = primary::request(master, &CopyRequest::AllowStandby(key))?;
+        authority.set_standby(key, &project, true)?;
+    }
+    Ok(())
 }
 
 /// Makes the account that runs the site's standby a deputy, which has the same rights as the

@@ -124,6 +124,9 @@ pub(super) fn repair_local_site(
     current: &CurrentAddresses,
 ) -> Result<Repaired, CommandError> {
     super::keys::check_federation(site, &current.federation)?;
+    if joined::host(None).is_some() {
+        super::keys::trust_owner(&current.federation)?;
+    }
     // Addresses matter only to a site that connects directly, without a tunnel (`route`).
     if let Some(host) = joined::host(None).filter(|host| {
         host.route().is_none() && host.credentials.federation() == current.federation

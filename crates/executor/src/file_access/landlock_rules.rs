@@ -1,71 +1,92 @@
-//! Confines a task with Landlock. Landlock rules can only grant access, so a directory is hidden by
-//! granting access to its siblings and to the siblings of its ancestors. As a result, the task
-//! cannot create files directly in those ancestors.
+//! The Landlock rules of confined tasks. Rules can only grant access, so a directory is hidden by
+//! granting access to its siblings and to the siblings of its ancestors.
 
 use std::fs;
 use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use landlock::{
     ABI, Access as _, AccessFs, BitFlags, CompatLevel, Compatible as _, PathBeneath, Ruleset,
-    RulesetAttr as _, RulesetCreated, RulesetCreatedAttr as _, RulesetError, RulesetStatus, Scope,
+    RulesetAttr as _, RulesetCreated, RulesetCreatedAttr as _, RulesetError, Scope,
 };
-use muster_proto::protection::Protection;
 use rustix::fs::{FileType, Mode, OFlags};
 
-use super::{Access, Restriction};
+use super::{Access, AllowedPaths, PROCESSES, TERMINALS, is_privileged};
 
 /// The file system rights of this Landlock ABI version are restricted, as far as the kernel
-/// supports them. The device and socket rights of later versions stay unrestricted.
+/// supports them. The device and network rights of later versions stay unrestricted.
 const LANDLOCK_ABI: ABI = ABI::V3;
 
-pub(super) fn is_available() -> bool {
+/// Returns whether the kernel has any version of Landlock.
+pub fn has_landlock() -> bool {
+    supports(ABI::V1)
+}
+
+/// Returns whether the kernel's Landlock protects the account's files. Before Linux 6.2, it lets a
+/// task truncate any of them.
+pub fn can_confine_guests() -> bool {
+    supports(LANDLOCK_ABI)
+}
+
+fn supports(abi: ABI) -> bool {
     let strict_ruleset = Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
-    strict_ruleset.handle_access(AccessFs::from_all(ABI::V1)).and_then(Ruleset::create).is_ok()
+    strict_ruleset.handle_access(AccessFs::from_all(abi)).and_then(Ruleset::create).is_ok()
 }
 
-pub(super) fn restrict(restriction: &Restriction) -> io::Result<()> {
-    let writable_proc_dir =
-        (restriction.protection == Protection::Confined).then(writable_part_of_proc);
-    let apply_rules = || -> Result<RulesetStatus, RulesetError> {
-        let mut rules = Ruleset::default()
-            .handle_access(AccessFs::from_all(LANDLOCK_ABI))?
-            .scope(Scope::Signal)?
-            .create()?;
-        for (path, access) in &restriction.allowed {
-            allow_except(&mut rules, path, rights_of(*access), &restriction.hidden)?;
-        }
-        for (path, access) in &restriction.always_allowed {
-            allow(&mut rules, path, rights_of(*access))?;
-        }
-        if let Some(path) = &writable_proc_dir {
-            let rights = AccessFs::WriteFile | AccessFs::Truncate;
-            allow_except(&mut rules, path, rights, &restriction.hidden)?;
-        }
-        Ok(rules.restrict_self()?.ruleset)
-    };
-    match apply_rules() {
-        Ok(RulesetStatus::FullyEnforced | RulesetStatus::PartiallyEnforced) => Ok(()),
-        Ok(RulesetStatus::NotEnforced) | Err(_) => Err(io::Error::from_raw_os_error(libc::EPERM)),
-    }
-}
+/// A ruleset that any number of processes can apply to themselves.
+#[derive(Debug)]
+pub(super) struct LandlockRules(OwnedFd);
 
-/// Returns the part of `/proc` that a confined task may write to. Write access is needed because
-/// threads set their names through `/proc/PID/task/TID/comm`, and CUDA does not start if that
-/// fails.
-///
-/// A rule cannot name the directories of future processes, so the rule covers all of `/proc`.
-/// Landlock still denies access to the memory and open files of processes outside the task.
-///
-/// A task that runs as root could also change kernel settings in `/proc`, so this function remounts
-/// those settings read-only. If the remount fails, only `/proc/self/task` is returned.
-fn writable_part_of_proc() -> PathBuf {
-    let is_writable = |path: &str| rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok();
-    let is_privileged = rustix::process::geteuid().is_root() || is_writable("/proc/sysrq-trigger");
-    if is_privileged && super::mounts::protect_kernel_settings().is_err() {
-        return fs::canonicalize("/proc/self/task").unwrap_or_default();
+impl LandlockRules {
+    /// Returns the rules for a namespace, whose mounts cover the hidden paths and kernel settings.
+    pub fn in_namespace(paths: &AllowedPaths) -> io::Result<LandlockRules> {
+        LandlockRules::new(paths, &[], AccessFs::WriteFile | AccessFs::Truncate)
     }
-    PathBuf::from("/proc")
+
+    /// Returns the rules for a process that sees all of the host's mounts.
+    pub fn on_host(paths: &AllowedPaths) -> io::Result<LandlockRules> {
+        let hidden = [&paths.hidden[..], &[TERMINALS.into()]].concat();
+        let in_proc = if is_privileged() {
+            AccessFs::ReadFile.into()
+        } else {
+            AccessFs::WriteFile | AccessFs::Truncate
+        };
+        LandlockRules::new(paths, &hidden, in_proc)
+    }
+
+    fn new(
+        paths: &AllowedPaths,
+        hidden: &[PathBuf],
+        in_proc: BitFlags<AccessFs>,
+    ) -> io::Result<LandlockRules> {
+        let create = || -> Result<RulesetCreated, RulesetError> {
+            let mut rules = Ruleset::default()
+                .handle_access(AccessFs::from_all(LANDLOCK_ABI))?
+                .scope(Scope::Signal | Scope::AbstractUnixSocket)?
+                .create()?;
+            for (path, access) in &paths.shared {
+                allow_except(&mut rules, path, rights_of(*access), hidden)?;
+            }
+            for (path, access) in &paths.own {
+                allow(&mut rules, path, rights_of(*access))?;
+            }
+            allow(&mut rules, Path::new(PROCESSES), in_proc)?;
+            Ok(rules)
+        };
+        let ruleset: Option<OwnedFd> = create().map_err(io::Error::other)?.into();
+        ruleset.map(LandlockRules).ok_or_else(|| io::Error::from_raw_os_error(libc::EPERM))
+    }
+
+    /// Restricts this process, which must have `no_new_privs`.
+    pub fn apply(&self) -> io::Result<()> {
+        // SAFETY: the call takes no pointer.
+        match unsafe { libc::syscall(libc::SYS_landlock_restrict_self, self.0.as_raw_fd(), 0_u32) }
+        {
+            0 => Ok(()),
+            _ => Err(io::Error::last_os_error()),
+        }
+    }
 }
 
 fn rights_of(access: Access) -> BitFlags<AccessFs> {

@@ -1,102 +1,206 @@
-//! Gives a task a private mount namespace, in which directories are hidden by mounting empty file
-//! systems over them and kernel settings are read-only.
+//! A mount namespace whose root has only the allowed paths, each at its usual place.
 
+use std::collections::BTreeMap;
+use std::ffi::CString;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
+use rustix::fs::CWD;
+use rustix::io::{DupFlags, Errno};
 use rustix::mount::{
-    MountFlags, MountPropagationFlags, mount, mount_bind, mount_bind_recursive, mount_change,
-    mount_remount,
+    MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags, mount,
+    mount_bind, mount_change, move_mount, open_tree, unmount,
 };
 use rustix::process::Pid;
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use super::Access;
+use super::{Access, AllowedPaths, PROCESSES, TERMINALS, is_privileged};
 use crate::sys::{self, Reaped, WaitMode};
 
-/// Returns whether directories can be hidden, by trying it in a forked child.
-pub(super) fn is_available() -> bool {
-    // SAFETY: the C library keeps its allocator usable in the forked child, which takes no other
-    // lock before it exits.
-    match unsafe { libc::fork() } {
-        0 => sys::exit_immediately(hide(&[PathBuf::from("/etc")], &[]).is_err().into()),
-        -1 => false,
-        pid => {
-            matches!(sys::reap(Pid::from_raw(pid), WaitMode::Block), Ok(Reaped::Child(dead)) if dead.code == Ok(0))
+/// A prepared mount namespace, and the user namespace that owns it.
+#[derive(Debug)]
+pub(super) struct Namespace {
+    user: OwnedFd,
+    mounts: OwnedFd,
+}
+
+/// What is mounted at a path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Mount {
+    /// An empty directory or file.
+    Cover,
+    /// The host's tree.
+    Tree(Access),
+    SharedMemory,
+    Terminals,
+}
+
+impl Namespace {
+    /// Builds the namespace in a child process. This process must be single-threaded.
+    pub fn create(paths: &AllowedPaths) -> io::Result<Namespace> {
+        // The child shares the descriptor table, and replaces these two placeholders.
+        let placeholder = || File::open("/").map(OwnedFd::from);
+        let mut namespace = Namespace { user: placeholder()?, mounts: placeholder()? };
+        let flags = libc::c_long::from(libc::CLONE_FILES | libc::SIGCHLD);
+        // SAFETY: without `CLONE_VM`, `clone` copies the memory like `fork`. No other thread can
+        // hold a lock, and the child exits without dropping the parent's values.
+        match unsafe { libc::syscall(libc::SYS_clone, flags, 0_usize, 0_usize, 0_usize, 0_usize) } {
+            -1 => Err(io::Error::last_os_error()),
+            0 => {
+                let result = namespace.unshare().and_then(|()| build_root(paths));
+                sys::exit_immediately(result.is_err().into())
+            }
+            pid => match sys::reap(Pid::from_raw(pid as i32), WaitMode::Block)? {
+                Reaped::Child(child) if child.code == Ok(0) => Ok(namespace),
+                Reaped::Child(_) | Reaped::AllAlive | Reaped::NoChildren => Err(Errno::PERM.into()),
+            },
+        }
+    }
+
+    /// Moves this process into the namespace.
+    pub fn enter(&self) -> io::Result<()> {
+        match move_into_link_name_space(self.user.as_fd(), Some(LinkNameSpaceType::User)) {
+            // A privileged process has needed no new user namespace, and is in this one already.
+            Ok(()) | Err(Errno::INVAL) => {}
+            Err(error) => return Err(error.into()),
+        }
+        Ok(move_into_link_name_space(self.mounts.as_fd(), Some(LinkNameSpaceType::Mount))?)
+    }
+
+    /// Enters a new mount namespace, and a new user namespace if that is necessary.
+    fn unshare(&mut self) -> io::Result<()> {
+        let uid = rustix::process::geteuid().as_raw();
+        let gid = rustix::process::getegid().as_raw();
+        // SAFETY: the calls change nothing that Rust relies on.
+        if unsafe { libc::unshare(libc::CLONE_NEWNS) } == -1 {
+            // SAFETY: as above.
+            if unsafe { libc::unshare(libc::CLONE_NEWUSER | libc::CLONE_NEWNS) } == -1 {
+                return Err(io::Error::last_os_error());
+            }
+            sys::map_user(uid, gid)?;
+        }
+        for (name, kept) in [("user", &mut self.user), ("mnt", &mut self.mounts)] {
+            rustix::io::dup3(
+                File::open(format!("/proc/self/ns/{name}"))?,
+                kept,
+                DupFlags::CLOEXEC,
+            )?;
+        }
+        // File systems that the host mounts on demand still appear.
+        Ok(mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?)
+    }
+}
+
+/// Replaces this process's root with one that has only `paths`.
+fn build_root(paths: &AllowedPaths) -> io::Result<()> {
+    let mut links = BTreeMap::new();
+    paths.given.iter().for_each(|path| find_links(path, &mut links));
+    let is_privileged = is_privileged();
+    let mut mounts = Vec::new();
+    for (path, kind) in plan_mounts(paths) {
+        let is_dir = path.is_dir();
+        let source = match kind {
+            Mount::Tree(_) => Some(clone_tree(path)?),
+            Mount::Cover if !is_dir => Some(clone_tree(Path::new("/dev/null"))?),
+            Mount::Cover | Mount::SharedMemory | Mount::Terminals => None,
+        };
+        mounts.push((path, kind, is_dir, source));
+    }
+    enter_empty_root()?;
+    for (path, kind, is_dir, source) in &mounts {
+        create_mount_point(path, *is_dir)?;
+        let flags = MountFlags::NOSUID;
+        match source {
+            Some(tree) => {
+                move_mount(tree, "", CWD, *path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?
+            }
+            None if *kind == Mount::Terminals => {
+                mount("devpts", *path, "devpts", flags, c"ptmxmode=666")?
+            }
+            None => mount("tmpfs", *path, "tmpfs", flags, c"mode=700")?,
+        }
+        if *kind == Mount::Tree(Access::Read) && *path != Path::new(PROCESSES) {
+            make_read_only(path, libc::AT_RECURSIVE)?;
+        }
+    }
+    for (link, target) in links {
+        // This fails for a link that is part of a mounted tree, and so exists already.
+        let _ =
+            create_mount_point(link.parent().unwrap_or(&link), true).and(symlink(target, &link));
+    }
+    if is_privileged {
+        protect_kernel_settings()?;
+    }
+    let mut covers = mounts.iter().filter(|(_, kind, ..)| *kind == Mount::Cover);
+    covers.try_for_each(|(path, ..)| make_read_only(path, 0))
+}
+
+/// Returns the mounts, with each directory before the paths below it.
+fn plan_mounts(paths: &AllowedPaths) -> Vec<(&Path, Mount)> {
+    let trees = paths.shared.iter().chain(&paths.own);
+    let trees = trees.map(|(path, access)| (path.as_path(), Mount::Tree(*access)));
+    let covers = paths.hidden.iter().map(|path| (path.as_path(), Mount::Cover));
+    let private = [("/dev/shm", Mount::SharedMemory), (TERMINALS, Mount::Terminals)];
+    let private = private.into_iter().map(|(path, kind)| (Path::new(path), kind));
+    let mut wanted =
+        Vec::from_iter(trees.chain(covers).chain(private.filter(|(path, _)| path.is_dir())));
+    wanted.sort();
+    let mut mounts: Vec<(&Path, Mount)> = Vec::new();
+    for (path, kind) in wanted {
+        let enclosing = mounts.iter().rfind(|(other, _)| path.starts_with(other));
+        let is_needed = match (kind, enclosing) {
+            (Mount::Tree(access), Some((_, Mount::Tree(outer)))) => access > *outer,
+            (Mount::Cover, enclosing) => matches!(enclosing, Some((_, Mount::Tree(_)))),
+            _ => true,
+        };
+        if is_needed {
+            mounts.push((path, kind));
+        }
+    }
+    mounts
+}
+
+/// Adds the symbolic links that are followed on the way to `path`, each with its target.
+fn find_links(path: &Path, links: &mut BTreeMap<PathBuf, PathBuf>) {
+    for ancestor in path.ancestors() {
+        if let (Ok(target), Some(name)) = (ancestor.read_link(), ancestor.file_name())
+            && let Some(Ok(dir)) = ancestor.parent().map(Path::canonicalize)
+            && links.insert(dir.join(name), target.clone()).is_none()
+        {
+            find_links(&dir.join(target), links);
         }
     }
 }
 
-/// Hides the `hidden` paths from this process, except for the paths in `exceptions`.
-pub(super) fn hide(hidden: &[PathBuf], exceptions: &[(PathBuf, Access)]) -> io::Result<()> {
-    enter_namespace()?;
-    // Open the exceptions now, because the mounts below make their paths unreachable.
-    let mut exposed_paths: Vec<(&Path, Access, OwnedFd)> = Vec::new();
-    for (path, access) in exceptions
-        .iter()
-        .filter(|(path, _)| hidden.iter().any(|hidden_path| path.starts_with(hidden_path)))
-    {
-        exposed_paths.push((
-            path,
-            *access,
-            rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?,
-        ));
-    }
-    let (directories, files): (Vec<&PathBuf>, Vec<&PathBuf>) =
-        hidden.iter().partition(|path| path.is_dir());
-    let flags = MountFlags::NOSUID | MountFlags::NODEV;
-    for directory in &directories {
-        mount("tmpfs", *directory, "tmpfs", flags, c"mode=700")?;
-    }
-    for file in files {
-        mount_bind("/dev/null", file)?;
-    }
-    for (path, access, source) in exposed_paths {
-        expose_path(path, access, &source)?;
-    }
-    for directory in directories {
-        mount_remount(directory, flags | MountFlags::BIND | MountFlags::RDONLY, "")?;
-    }
-    Ok(())
+fn clone_tree(path: &Path) -> io::Result<OwnedFd> {
+    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::AT_RECURSIVE;
+    Ok(open_tree(CWD, path, flags | OpenTreeFlags::OPEN_TREE_CLOEXEC)?)
 }
 
-/// Enters a new mount namespace. An unprivileged process also enters a user namespace.
-fn enter_namespace() -> io::Result<()> {
-    let uid = rustix::process::geteuid().as_raw();
-    let gid = rustix::process::getegid().as_raw();
-    // SAFETY: the calls change nothing that Rust relies on.
-    if unsafe { libc::unshare(libc::CLONE_NEWNS) } == -1 {
-        // SAFETY: as above.
-        if unsafe { libc::unshare(libc::CLONE_NEWUSER | libc::CLONE_NEWNS) } == -1 {
-            return Err(io::Error::last_os_error());
-        }
-        sys::map_user(uid, gid)?;
-    }
-    Ok(mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?)
+fn enter_empty_root() -> io::Result<()> {
+    // Any existing directory can hold the new root for a moment.
+    mount("tmpfs", "/etc", "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, c"mode=755")?;
+    std::env::set_current_dir("/etc")?;
+    rustix::process::pivot_root(".", ".")?;
+    unmount(".", UnmountFlags::DETACH)?;
+    std::env::set_current_dir("/")
 }
 
-/// Bind-mounts `source` at `path`, which is inside a hidden directory.
-fn expose_path(path: &Path, access: Access, source: &OwnedFd) -> io::Result<()> {
-    let source = PathBuf::from(format!("/proc/self/fd/{}", source.as_raw_fd()));
-    if source.is_dir() {
-        fs::create_dir_all(path)?;
-    } else {
-        fs::create_dir_all(path.parent().unwrap_or(path))?;
-        File::create(path)?;
+fn create_mount_point(path: &Path, is_dir: bool) -> io::Result<()> {
+    if is_dir || path.exists() {
+        return if path.exists() { Ok(()) } else { fs::create_dir_all(path) };
     }
-    mount_bind_recursive(&source, path)?;
-    if access == Access::Read {
-        remount_read_only(path)?;
-    }
-    Ok(())
+    fs::create_dir_all(path.parent().unwrap_or(path))?;
+    File::create(path).map(drop)
 }
 
-/// Makes all `/proc` entries except the per-process directories read-only for this process.
-pub(super) fn protect_kernel_settings() -> io::Result<()> {
-    enter_namespace()?;
-    for entry in fs::read_dir("/proc")? {
+/// Makes all `/proc` entries except the per-process directories read-only.
+fn protect_kernel_settings() -> io::Result<()> {
+    for entry in fs::read_dir(PROCESSES)? {
         let entry = entry?;
         if entry.file_name().as_encoded_bytes()[0].is_ascii_digit() {
             continue;
@@ -106,24 +210,32 @@ pub(super) fn protect_kernel_settings() -> io::Result<()> {
             let path = entry.path();
             // Bind non-recursively, so that no writable mount remains visible below the path.
             mount_bind(&path, &path)?;
-            remount_read_only(&path)?;
+            make_read_only(&path, 0)?;
         }
     }
     Ok(())
 }
 
-fn remount_read_only(path: &Path) -> io::Result<()> {
-    // Preserve these flags, because a remount in a user namespace is not allowed to clear them.
-    let current_flags = rustix::fs::statvfs(path)?.f_flag;
-    let locked_flags = [
-        (StatVfsMountFlags::NOSUID, MountFlags::NOSUID),
-        (StatVfsMountFlags::NODEV, MountFlags::NODEV),
-        (StatVfsMountFlags::NOEXEC, MountFlags::NOEXEC),
-    ];
-    let flags: MountFlags = locked_flags
-        .into_iter()
-        .filter(|(flag, _)| current_flags.contains(*flag))
-        .map(|(_, flag)| flag)
-        .collect();
-    Ok(mount_remount(path, flags | MountFlags::BIND | MountFlags::RDONLY, "")?)
+/// `flags` is 0 for one mount, or `AT_RECURSIVE` for the mounts below it too.
+fn make_read_only(path: &Path, flags: libc::c_int) -> io::Result<()> {
+    let path = CString::new(path.as_os_str().as_bytes())?;
+    let attributes = libc::mount_attr {
+        attr_set: libc::MOUNT_ATTR_RDONLY,
+        attr_clr: 0,
+        propagation: 0,
+        userns_fd: 0,
+    };
+    let length = size_of_val(&attributes);
+    // SAFETY: `path` is NUL-terminated, and `attributes` is valid for reads of `length` bytes.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_mount_setattr,
+            libc::AT_FDCWD,
+            path.as_ptr(),
+            flags,
+            &raw const attributes,
+            length,
+        )
+    };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }

@@ -26,7 +26,8 @@ impl SlotSupervisor<'_> {
     ) -> io::Result<Option<FinishedExecution>> {
         let not_started =
             |reason| Ok(Some(FinishedExecution::not_started(execution.execution_id, reason)));
-        let Some(directory) = UserDirectory::open(&in_place.place) else {
+        let directory = UserDirectory::open(&in_place.place);
+        let Some(directory) = directory.filter(|_| !in_place.lacks_variables) else {
             return not_started(ExitReason::NoDirectory);
         };
         let claim = match self.wait_for_claim(execution, in_place, &directory)? {
@@ -40,6 +41,7 @@ impl SlotSupervisor<'_> {
             umask: Mode::from_raw_mode(in_place.place.umask.into()),
             sandbox: None,
             software: None,
+            has_own_mounts: false,
         };
         // Stay alive if the fork server (our parent) dies, to be able to kill the task.
         self.guard.arm()?;
@@ -49,7 +51,7 @@ impl SlotSupervisor<'_> {
             .and_then(|state| Ok((self.starter.start(execution, &context)?, state)))
         {
             Ok(started) => started,
-            Err(reason) => return self.streams.clear().and(not_started(reason)),
+            Err(reason) => return self.report_failed_start(execution, reason).map(Some),
         };
         let mut program = self.track_program(execution, pid, start_time, kernel_limits_memory);
         let mut periodic_work = PeriodicWork::Claim(claim);

@@ -30,6 +30,7 @@ fn in_place(execution: ExecutionSpec, user_dir: &InPlace) -> ExecutionSpec {
         place: user_dir.clone(),
         task: "1".into(),
         attempt_no: AttemptNo { epoch: Epoch(1), n: 1 },
+        lacks_variables: false,
     };
     ExecutionSpec { in_place: Some(in_place), ..execution }
 }

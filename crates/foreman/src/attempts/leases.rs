@@ -346,6 +346,7 @@ impl SiteLeases {
             has_speculation: false,
             leased_max: None,
             submitter: String::new(),
+            trust: muster_proto::protection::TrustFacts::default(),
             needs_permits: false,
             excluded: Vec::new(),
             time_need: None,

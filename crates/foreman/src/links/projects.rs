@@ -57,6 +57,17 @@ pub(crate) fn project_of(spool: &Spool, master: MasterId) -> Option<&str> {
     announced_name.or(parent.map(|peer| &peer.name)).map(String::as_str)
 }
 
+/// Returns whether an invited person's project has the name of somebody else's project, for example
+/// because it was started while that project was down. A rule for the name is not meant for it.
+pub(crate) fn has_name_of_other_person(spool: &Spool, master: MasterId) -> bool {
+    let Some(ProjectInfo { name, owner: Some(owner), .. }) = spool.projects.get(&master) else {
+        return false;
+    };
+    let mut namesakes = spool.projects.values().filter(|other| other.name == *name);
+    owner != muster_proto::served_people::OWNER
+        && namesakes.any(|other| other.owner.as_ref().is_some_and(|other| other != owner))
+}
+
 /// Returns the project to which a master's attempts are charged. Falls back to the parent's name if
 /// the project is unknown.
 pub(crate) fn charged_project(spool: &Spool, master: MasterId) -> &str {

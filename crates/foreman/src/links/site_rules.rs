@@ -131,7 +131,10 @@ impl SitePolicy {
     /// and projects are made here.
     pub fn permits(&self, spool: &Spool, master: MasterId, access: Access<'_>) -> bool {
         let rule = self.rules.projects.as_ref().zip(projects::project_of(spool, master));
-        rule.is_none_or(|(projects, name)| (projects.allows)(name)) && self.permits_person(access)
+        let is_served = rule.is_none_or(|(projects, name)| {
+            (projects.allows)(name) && !projects::has_name_of_other_person(spool, master)
+        });
+        is_served && self.permits_person(access)
     }
 
     fn permits_person(&self, access: Access<'_>) -> bool {

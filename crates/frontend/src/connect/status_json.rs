@@ -73,8 +73,16 @@ pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
             "lag_ms": standby.lag.0 / 1_000,
         })),
         "certificate_seconds_left": status.certificates_left.map(|left| left.0 / 1_000_000),
-        "protection": status.protection.iter().map(|(protection, workers)| (protection.as_str().to_owned(), json!(workers))).collect::<Map<_, _>>(),
+        "protection": workers_by_protection(status),
     })
+}
+
+fn workers_by_protection(status: &StatusReply) -> std::collections::BTreeMap<&'static str, u64> {
+    let mut sums = std::collections::BTreeMap::new();
+    for (protection, workers) in &status.protection {
+        *sums.entry(protection.json_key()).or_default() += u64::from(*workers);
+    }
+    sums
 }
 
 fn problem_json(problem: muster_proto::reason::Problem<'_>) -> Value {

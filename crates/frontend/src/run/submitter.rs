@@ -341,7 +341,9 @@ fn join_submit(plan: &mut RunPlan) -> Result<Option<Vec<u8>>, CommandError> {
     if start.key.is_none() {
         let key =
             *start.key.insert(random_key().map_err(|source| FileError::new("getrandom", source))?);
-        signed_arguments = start.context.as_ref().and_then(|context| {
+        // The variables of in-place tasks must not leave the account.
+        let context = start.context.as_ref().filter(|_| !start.is_in_place);
+        signed_arguments = context.and_then(|context| {
             RememberedSubmit::note(&signer, &start.words[1..], context, start.table)
         });
         // The environment variables in `context` may contain secrets, so record them locally only

@@ -64,6 +64,7 @@ pub(crate) fn amend_tasks(
         let amended = Template {
             inputs: merge_inputs(&old_template.inputs, &new_template.inputs, keeps_old),
             software: new_template.software.clone(),
+            has_image: new_template.has_image,
             body_needs: old_template.body_needs | needs.without(Capabilities::OF_MASTERS),
             ..Template::clone(old_template)
         };

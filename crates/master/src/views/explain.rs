@@ -2,7 +2,9 @@
 //! text.
 
 use muster_proto::limits::EXPLAINED_MAX;
+use muster_proto::protection::Unconfinable;
 use muster_proto::reason::{CurrentState, Explanation, FileKeeper, TaskEnd, Wait, WaitCause};
+use muster_proto::task::Template;
 use muster_proto::task::{Command, InputFile};
 use muster_proto::wire::ExplainReply;
 use muster_proto::{Digest, Peer, TaskId, Time, WallStart};
@@ -209,6 +211,16 @@ impl Explainer<'_> {
         self.queues.suspects().is_held_back(task).then_some(WaitCause::HeldBack)
     }
 
+    /// Returns why workers cannot confine a task, if that is what keeps it waiting for `reason`.
+    fn confinement_refusal(&self, template: &Template, reason: WaitReason) -> Option<Unconfinable> {
+        let protections = self.leases.children.protection();
+        let mut treatments =
+            protections.iter().map(|(protection, _)| protection.treat_template(template));
+        let is_refused_by_all = treatments.clone().all(|treatment| treatment.is_err());
+        let is_cause = reason == WaitReason::NotServed || reason.is_blocking() && is_refused_by_all;
+        if is_cause { treatments.find_map(Result::err) } else { None }
+    }
+
     /// Returns why the scheduler does not place a queued task.
     fn cause_in_queue(&self, now: Time, task: TaskId) -> Option<WaitCause> {
         let (template, _) = self.state.task_with_template(task)?;
@@ -220,6 +232,9 @@ impl Explainer<'_> {
         if let Some(job) = self.queues.job_ends.outgrown_job(task).filter(|_| reason.is_blocking())
         {
             return Some(WaitCause::NoLargerJob { job });
+        }
+        if let Some(refusal) = self.confinement_refusal(template, reason) {
+            return Some(WaitCause::Unconfinable(refusal));
         }
         Some(match reason {
             WaitReason::NoChild

@@ -72,7 +72,7 @@ impl DaemonArgs {
     ) -> Result<DaemonOptions, CommandError> {
         // An embedded federation already keeps all its state in the scratch directory.
         let scratch_dir = if self.is_embedded() { None } else { dirs::scratch()? };
-        scratch_dir.iter().for_each(|dir| muster_deploy::task_protection::register_hidden_dir(dir));
+        scratch_dir.iter().for_each(|dir| crate::custom_dirs::register(dir));
         Ok(DaemonOptions { scratch_dir, ..self.options(state_dir, Some(listen))? })
     }
 
@@ -110,14 +110,8 @@ impl DaemonArgs {
         if let Some(parent) = self.with_parent {
             exit_with_parent(parent)?;
             muster_store::disable_syncs();
-        } else {
-            // Register the directories that the user chose, so that workers can hide them from
-            // tasks.
-            let is_custom_dir =
-                |dir: &&PathBuf| dir.is_dir() && dirs::default_keys().ok().as_ref() != Some(*dir);
-            let hidden_dirs =
-                self.state_dir.iter().chain([&keys_dir].into_iter().filter(is_custom_dir));
-            hidden_dirs.for_each(|dir| muster_deploy::task_protection::register_hidden_dir(dir));
+        } else if let Some(dir) = &self.state_dir {
+            crate::custom_dirs::register(dir);
         }
         Ok(DaemonOptions {
             state_dir,

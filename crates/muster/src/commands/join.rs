@@ -11,9 +11,11 @@ use muster_deploy::tunnel::person::join_through;
 use muster_describe::arguments::plain_text;
 use muster_frontend::FileError;
 use muster_frontend::connect::joined;
+use muster_history::dirs;
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
-use muster_transport::identity::{IdentityError, InvalidToken, Token};
+use muster_transport::identity::{Authority, IdentityError, InvalidToken, Token};
+use muster_transport::keys::added_by_file;
 use muster_transport::keys::{JoinedHost, confirm_role, role_joined_with};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
@@ -111,6 +113,7 @@ pub fn join(args: &JoinArgs) -> Result<ExitCode, CommandError> {
             error @ (JoinError::Identity(_) | JoinError::Other(_)) => error,
         })?)
     })?;
+    trust_own_federation(&dir, joined.credentials.federation())?;
     let peer = joined.credentials.peer();
     let mut text = format!("This host has joined as {peer}.\n");
     for other in joined.roles().iter().map(|role| role.credentials.peer()) {
@@ -119,6 +122,16 @@ pub fn join(args: &JoinArgs) -> Result<ExitCode, CommandError> {
         }
     }
     print(&format!("{text}{}\n", next_step(&joined, &dir)))
+}
+
+/// Makes workers with the keys in `dir` trust the federation's owner, if that is this account.
+fn trust_own_federation(dir: &Path, federation: &str) -> Result<(), FileError> {
+    let authority = dirs::keys().ok().and_then(|keys| Authority::open(&keys).ok()?);
+    if authority.is_some_and(|authority| authority.federation() == federation) {
+        let path = dir.join(added_by_file(federation));
+        std::fs::write(&path, "").map_err(|source| FileError::new(&path, source))?;
+    }
+    Ok(())
 }
 
 fn next_step(joined: &JoinedHost, dir: &Path) -> String {

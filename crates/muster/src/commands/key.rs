@@ -44,6 +44,10 @@ pub struct InviteArgs {
     /// [default: an unused name chosen when joining]
     #[arg(long, value_parser = parse_name)]
     name: Option<String>,
+    /// Project for which the role holds; may be repeated. A person's own projects need not be named
+    /// [default: no others for `master`, and all projects for other roles]
+    #[arg(long = "project", value_name = "NAME", value_parser = parse_name)]
+    projects: Vec<String>,
     /// How long the token is valid
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_span)]
     valid: Span,
@@ -97,6 +101,7 @@ fn invite(args: &InviteArgs) -> Result<ExitCode, CommandError> {
             (None, false) => "home".to_owned(),
         },
         name: args.name.clone(),
+        projects: args.projects.clone(),
         expires_ms: wall_ms() + args.valid.0 / 1_000,
     };
     let authority = args.keys.authority()?;
@@ -107,6 +112,7 @@ fn invite(args: &InviteArgs) -> Result<ExitCode, CommandError> {
             "token": token.to_string(),
             "role": args.role.as_str(),
             "site": invitation.site,
+            "projects": invitation.projects,
             "expires_ms": invitation.expires_ms,
             "uses": args.uses,
             "addresses": addresses,
@@ -131,9 +137,14 @@ fn invite(args: &InviteArgs) -> Result<ExitCode, CommandError> {
 
 /// Describes whom an invitation is for.
 fn describe_invitee(invitation: &Invitation) -> String {
-    match &invitation.name {
+    let invitee = match &invitation.name {
         Some(name) => format!("{}/{}/{name}", invitation.site, invitation.role),
         None => format!("role {} at site {}", invitation.role, invitation.site),
+    };
+    match &invitation.projects[..] {
+        [] if invitation.role.is_person() => format!("{invitee} in all projects"),
+        [] => invitee,
+        projects => format!("{invitee} in {}", projects.join(", ")),
     }
 }
 

@@ -18,7 +18,7 @@ use std::{env, fs};
 
 use clap::Args;
 use muster_deploy::defaults::KEPT_SANDBOXES;
-use muster_deploy::task_protection::ProtectionArgs;
+use muster_deploy::task_protection::{ProtectionArgs, WorkerSetting};
 use muster_describe::task_options::values::parse_resource;
 use muster_frontend::FileError;
 use muster_frontend::connect::address::{BadAddress, given_address};
@@ -103,6 +103,9 @@ pub struct WorkerArgs {
     /// Limit a task that states no memory or disk space to its cores' share of the worker's
     #[arg(long, hide = true)]
     limit_all_tasks: bool,
+    /// The worker runs in a pod of its own
+    #[arg(long, hide = true)]
+    in_pod: bool,
     /// Name of the worker's host, if the host name is that of a container
     #[arg(long, value_name = "NAME", hide = true)]
     host: Option<String>,
@@ -135,7 +138,8 @@ pub struct WorkerArgs {
         value_parser = parse_file_source
     )]
     file_source: FileSource,
-    /// Pass only PATH, HOME, USER, LOGNAME, LANG, LC_ALL, TZ and SHELL on to tasks, and not the worker's whole environment. Tasks still get their submitter's variables
+    /// Pass only PATH, HOME, USER, LOGNAME, LANG, LC_ALL, TZ and SHELL on to your own tasks too, and
+    /// not the worker's whole environment. Tasks still get their submitter's variables
     #[arg(long)]
     clean_env: bool,
     /// Pass all environment variables to tasks, including Muster's own variables
@@ -299,7 +303,7 @@ impl WorkerArgs {
         (is_job && !has_state_dir).then(worker_dir::JobDir::create).transpose()
     }
 
-    /// Returns the common daemon options, and the settings that keep tasks from reading keys.
+    /// Returns the common daemon options, and the settings that confine tasks.
     fn daemon_options(
         &self,
         state_dir: PathBuf,
@@ -311,11 +315,6 @@ impl WorkerArgs {
             Some(_) => self.daemon.options_with_keys(PathBuf::new(), state_dir, None)?,
             None => self.daemon.options(state_dir, None)?,
         };
-        // Keys are not hidden from tasks if the worker only serves the command that started it.
-        let serves_one_command = self.inherit_environment && self.daemon.is_embedded();
-        let protection = (!serves_one_command)
-            .then(|| self.protection.protection(&options, self.identity.as_deref()))
-            .transpose()?;
         // If this host was invited without the worker role, a worker for a parent on this host uses
         // the keys of the host's own certificate authority instead.
         if let (Some(address), None) = (parent.given_addresses().first(), &self.identity)
@@ -323,6 +322,14 @@ impl WorkerArgs {
         {
             options.keys_dir = keys;
         }
+        let serves_one_command = self.inherit_environment && self.daemon.is_embedded();
+        let setting = WorkerSetting {
+            daemon: &options,
+            identity: self.identity.as_deref(),
+            is_in_pod: self.in_pod,
+        };
+        let protection =
+            (!serves_one_command).then(|| self.protection.protection(setting)).transpose()?;
         Ok((options, protection))
     }
 

@@ -172,8 +172,11 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
     let foreman = Foreman::new(clock.now(), config, files, spool.events)
         .with_activity(credentials.peer().clone());
     let foreman = configure(foreman, options);
+    let operator = muster_transport::keys::account_people(&common.keys_dir)
+        .into_iter()
+        .find(|person| person != muster_proto::served_people::OWNER);
     runtime()?.block_on(async {
-        let acceptor = open_acceptor(common, &credentials, &RELATIONS, None)?;
+        let acceptor = open_acceptor(common, &credentials, &RELATIONS, operator.as_deref())?;
         let shutdown = listen_for_prompt_shutdown().map_err(DaemonError::System)?;
         let listener = acceptor.as_ref().map(|acceptor| &acceptor.listener);
         let mut tasks = Tasks::new();

@@ -39,7 +39,7 @@ use crate::driver::{
 use crate::host::is_in_batch_job;
 use crate::task_runner::{
     BaseEnv, EnvSource, Gpus, Overlay, OverlayRule, OwnedJob, RESULTS_DIR, TaskProtection,
-    TaskRunner,
+    TaskRunner, TaskSettings,
 };
 
 #[derive(Debug)]
@@ -346,6 +346,7 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
     let worker = new_worker(options, &credentials, files);
     let base_env = BaseEnv::new(&options.site, options.env_source, options.owned_job.clone())
         .with_hard_limits(options.limits_all_tasks.then_some(options.shape));
+    let settings = TaskSettings::new(base_env, options.protection.clone());
     let fork_server = start_fork_server(options)?;
     runtime()?.block_on(async {
         let acceptor = open_acceptor(
@@ -380,8 +381,7 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
             acceptor,
             copies: None,
             observer: observe_parent(observer, options.parent_state.clone()),
-            effects: TaskRunner::new(fork_server, base_env, options.gpus.clone(), store, results)
-                .with_protection(options.protection.clone())
+            effects: TaskRunner::new(fork_server, settings, options.gpus.clone(), store, results)
                 .with_overlay(options.overlay_rule()),
             local_inputs,
             shutdown,
@@ -431,7 +431,7 @@ fn new_worker(
         .with_activity(crate::host::job_number().as_deref())
         .with_hard_disk_limit(options.limits_all_tasks.then_some(options.shape.disk_bytes))
         .with_unoffered_cores(options.unoffered_cores)
-        .with_protection(options.protection.as_ref().map(|settings| settings.access.protection));
+        .with_protection(options.protection.as_ref().map(|settings| settings.protection.clone()));
     if is_in_batch_job() { worker.in_batch_job() } else { worker }
 }
 

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use muster_proto::certificates::as_project_owner;
 use muster_proto::machine::{FetchResult, Relation};
 use muster_proto::wire::{CloseCode, Frame};
 use muster_proto::{Digest, LinkId, Peer, Role};
@@ -24,6 +23,7 @@ use muster_transport::tasks::Tasks;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
+use super::admission;
 use super::child_links::ChildLinks;
 use super::link_table::NewLink;
 use super::linked_masters::LinkedMasters;
@@ -94,7 +94,9 @@ pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Accepto
             _ = context.shutting_down.wait_for(|is_set| *is_set) => None,
         };
         let Some(link) = link else { break };
-        let link = apply_owner_rights(link, &context, acceptor.owner.as_deref());
+        let Some(link) = admission::admit(link, &context, acceptor.owner.as_deref()) else {
+            continue;
+        };
         let role = link.peer().role;
         let relation = acceptor.relations.iter().find(|(allowed, _)| *allowed == role);
         match (link.kind(), relation) {
@@ -152,27 +154,6 @@ async fn write_until_exit(
     tokio::select! {
         () = outbox::run_writer(&outbox, stream, link.clone()) => {}
         () = stalled => link.close(CloseCode::Leaving),
-    }
-}
-
-/// Gives a link the rights of the project's owner if its user is the owner or a deputy.
-fn apply_owner_rights(link: Link, context: &LinkContext, owner: Option<&str>) -> Link {
-    // A deputy does not get the owner's rights on replication links (`LinkKind::Copies`), because
-    // those rights would let it appoint standbys and other deputies. Replication requests check for
-    // deputies separately.
-    let is_deputy = link.kind() != LinkKind::Copies
-        && context.copies.as_ref().is_some_and(|copies| copies.feed.is_deputy(&link));
-    if is_deputy {
-        let deputy = Peer {
-            role: Role::User,
-            site: muster_proto::certificates::DEPUTIES.to_owned(),
-            name: link.peer().name.clone(),
-        };
-        return link.with_peer(deputy);
-    }
-    match as_project_owner(link.peer(), owner) {
-        Some(peer) => link.with_peer(peer),
-        None => link,
     }
 }
 
@@ -293,7 +274,10 @@ impl LinkContext {
                 Ok(Frame::Addresses(addresses)) if relation == Relation::Parent => {
                     self.addresses.learn(&addresses, &self.credentials);
                 }
-                Ok(frame) => {
+                Ok(mut frame) => {
+                    if peer.role == Role::Master {
+                        admission::record_master_operator(&mut frame, link);
+                    }
                     if let (Frame::MasterProcess(process), Role::Master) = (&frame, peer.role) {
                         self.masters.record_process(link, *process);
                     }

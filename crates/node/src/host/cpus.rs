@@ -43,7 +43,9 @@ pub fn detect_topology(cores: u32, gpus: &Gpus, pinning: Pinning) -> Topology {
             cpus.into_iter().filter(|cpu| try_lock_cpu(&cpu.number)).take(cores as usize).collect();
     }
     let binding_variables = Vec::from_iter(
-        binding::VARIABLES.into_iter().filter_map(|name| Some((name.to_owned(), variable(name)?))),
+        muster_proto::task::variables::BINDING
+            .into_iter()
+            .filter_map(|name| Some((name.to_owned(), variable(name)?))),
     );
     Topology {
         cpus,

@@ -229,8 +229,9 @@ fn try_manage_pool(
     let mut watch = JobWatch::default();
     let mut saved_ms = 0;
     let pace = Arc::clone(&lock(site_state).pace);
+    let account_people = muster_transport::keys::account_people(&parent.keys);
     while dir.exists() {
-        let definition = dir.definition()?;
+        let definition = Definition { account_people: account_people.clone(), ..dir.definition()? };
         definition.name.clone_into(name);
         let before = pool.clone();
         let now = wall_ms();

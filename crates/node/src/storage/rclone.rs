@@ -52,18 +52,13 @@ impl fmt::Display for Remote {
     }
 }
 
-/// Checks that rclone knows all `remotes`, and returns the path of its configuration file.
+/// Checks that rclone knows all `remotes`.
 ///
 /// # Errors
 /// Fails if rclone cannot be run, or does not know one of the remotes.
-pub fn rclone_configuration<'a>(
-    remotes: impl Iterator<Item = &'a Remote>,
-) -> io::Result<Option<PathBuf>> {
-    let run_rclone = |args: &[&str]| {
-        let stdout = capture_output(rclone().args(args), &AtomicBool::new(false))?;
-        io::Result::Ok(String::from_utf8_lossy(&stdout).into_owned())
-    };
-    let configured = run_rclone(&["listremotes"])?;
+pub fn check_remotes<'a>(remotes: impl Iterator<Item = &'a Remote>) -> io::Result<()> {
+    let listed = capture_output(rclone().arg("listremotes"), &AtomicBool::new(false))?;
+    let configured = String::from_utf8_lossy(&listed);
     for Remote { name, .. } in remotes {
         if !configured
             .lines()
@@ -74,11 +69,7 @@ pub fn rclone_configuration<'a>(
             )));
         }
     }
-    Ok(run_rclone(&["config", "file"])?
-        .lines()
-        .last()
-        .map(PathBuf::from)
-        .filter(|path| path.is_file()))
+    Ok(())
 }
 
 /// An object as `rclone lsjson` prints it.

@@ -151,7 +151,7 @@ fn write_srun(job: &str, node: &str) -> Option<TempDir> {
         scontrol = quote(real_srun.with_file_name("scontrol").to_str()?),
         // Unset the thread binding variables, because a step does not run on the CPUs that its task
         // is pinned to.
-        binding = muster_worker::binding::VARIABLES.join(" "),
+        binding = muster_proto::task::variables::BINDING.join(" "),
         job = quote(job),
         real_srun = quote(real_srun.to_str()?),
         node = quote(node)

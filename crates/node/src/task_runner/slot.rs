@@ -24,6 +24,7 @@ use tokio::sync::mpsc;
 
 use super::overlay::{KnownConfinements, OverlayRule};
 use super::owned_job::{JobCondition, OwnedJob};
+use super::slot_requests::SlotRequests;
 use super::translate::attempt_end;
 
 /// Size of the buffer for reading from a supervisor. A typical result takes a few hundred bytes.
@@ -36,7 +37,7 @@ const SMALL_OUTPUT_BYTES_MAX: u64 = 1 << 20;
 pub(super) struct SlotTask {
     pub(super) number: u32,
     pub(super) fork_server: Arc<ForkServer>,
-    pub(super) requests: mpsc::Receiver<ToSupervisor>,
+    pub(super) requests: SlotRequests,
     pub(super) finished_executions: mpsc::Sender<ExecutionId>,
     pub(super) event_sender: mpsc::Sender<RunnerEvent>,
     pub(super) overlay: OverlayRule,

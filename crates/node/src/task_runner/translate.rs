@@ -52,7 +52,7 @@ pub struct BaseEnv {
 /// Which of the worker's environment variables its tasks inherit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EnvSource {
-    /// Only the variables that every program needs.
+    /// Only the variables that every program needs, and those of the pool's prolog.
     Clean,
     /// All variables except Muster's own, and except variables that would make an MPI program act
     /// as part of the parallel launch (such as `srun`) that started the worker.
@@ -67,8 +67,9 @@ impl BaseEnv {
     pub fn new(site: &str, source: EnvSource, owned_job: Option<Arc<OwnedJob>>) -> Self {
         let text = |text: OsString| os_text::encode(text.as_encoded_bytes()).into_owned();
         let worker_variables = env::vars_os().map(|(name, value)| (text(name), text(value)));
+        let facts = WorkerFacts::of_this_process();
         let is_inherited = |name: &str| match source {
-            EnvSource::Clean => ESSENTIAL_VARIABLES.contains(&name),
+            EnvSource::Clean => is_clean_variable(name, &facts),
             EnvSource::Worker => !name.starts_with("MUSTER_"),
             EnvSource::Command => true,
         };
@@ -87,13 +88,26 @@ impl BaseEnv {
         if source == EnvSource::Worker && owned_job.is_none() {
             remove_launcher(&mut variables);
         }
+        Self { launchers, variables, source, facts, owned_job, hard_limits: None }
+    }
+
+    /// Returns the variables of guests' tasks: those that every program needs, and those of the
+    /// pool's prolog. The search paths keep only the directories for which `is_allowed` holds.
+    pub(super) fn for_guests(&self, is_allowed: impl Fn(&str) -> bool) -> Self {
+        let mut variables = self.variables.clone();
+        variables.retain(|(name, _)| name == "MUSTER_SITE" || is_clean_variable(name, &self.facts));
+        for (name, value) in &mut variables {
+            if variables::SEARCH_PATHS.contains(&name.as_str()) {
+                *value = Vec::from_iter(value.split(':').filter(|dir| is_allowed(dir))).join(":");
+            }
+        }
         Self {
-            launchers,
+            launchers: Launchers::default(),
             variables,
-            source,
-            facts: WorkerFacts::of_this_process(),
-            owned_job,
-            hard_limits: None,
+            source: EnvSource::Clean,
+            facts: self.facts.clone(),
+            owned_job: None,
+            hard_limits: self.hard_limits,
         }
     }
 
@@ -110,6 +124,10 @@ impl BaseEnv {
             EnvSource::Command => false,
         }
     }
+}
+
+fn is_clean_variable(name: &str, facts: &WorkerFacts) -> bool {
+    ESSENTIAL_VARIABLES.contains(&name) || facts.prolog_variables.contains(name)
 }
 
 /// Returns the settings shared by all attempts that have the same template as `start`. `gpus` holds
@@ -140,6 +158,7 @@ pub(super) fn shared_spec(
             .filter(|_| !base_env.belongs_to_site())
             .map(|text| muster_proto::os_text::decode(text).into_owned()),
         file_access: None,
+        confined_people: Vec::new(),
     };
     if let Some(job) = &base_env.owned_job {
         prepare_for_job(&mut shared, start, job);
@@ -212,7 +231,7 @@ pub(super) fn execution_spec(
     execution.in_place = start.in_place.clone().map(|place| {
         let TaskKey { master, task } = start.attempt.key;
         let task = format!("{:016x}-{}", master.0, task.0);
-        InPlaceSpec { attempt_no: start.attempt.attempt_no, place, task }
+        InPlaceSpec { attempt_no: start.attempt.attempt_no, place, task, lacks_variables: false }
     });
     execution.inputs.clone_from(&start.inputs);
     execution.direct_inputs.clone_from(&start.direct_inputs);

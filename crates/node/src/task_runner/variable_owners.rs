@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use muster_proto::task::variables::PROLOG_VARIABLES;
+use muster_proto::task::variables::SEARCH_PATHS;
 use muster_proto::task::{ExportedVariables, Template};
 use muster_transport::host::variable;
 
@@ -20,18 +20,17 @@ pub(super) enum Owner {
 }
 
 /// The facts about a worker that decide the owners.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct WorkerFacts {
     /// The variables that the pool's prolog has set or changed.
-    prolog_variables: BTreeSet<String>,
+    pub prolog_variables: BTreeSet<String>,
     is_in_job: bool,
 }
 
 impl WorkerFacts {
     pub fn of_this_process() -> Self {
-        let names = variable(PROLOG_VARIABLES).unwrap_or_default();
         Self {
-            prolog_variables: names.split_whitespace().map(str::to_owned).collect(),
+            prolog_variables: super::protected_tasks::prolog_variables(),
             is_in_job: is_batch_job(&variable),
         }
     }
@@ -82,11 +81,9 @@ fn describes_host(name: &str) -> bool {
 
 /// Returns whether a variable is a search path, or says where a host has software or services.
 fn locates_software(name: &str) -> bool {
-    const NAMES: &str = "PATH LD_LIBRARY_PATH LD_PRELOAD LIBRARY_PATH CPATH C_INCLUDE_PATH \
-        CPLUS_INCLUDE_PATH PKG_CONFIG_PATH CMAKE_PREFIX_PATH MANPATH INFOPATH PYTHONPATH PERL5LIB \
-        R_LIBS R_LIBS_USER R_LIBS_SITE CLASSPATH JULIA_DEPOT_PATH JULIA_LOAD_PATH MATLABPATH \
-        NODE_PATH JAVA_HOME CUDA_HOME SCRATCH LM_LICENSE_FILE http_proxy https_proxy all_proxy \
+    const NAMES: &str = "LD_PRELOAD JULIA_DEPOT_PATH JAVA_HOME CUDA_HOME SCRATCH LM_LICENSE_FILE \
+        http_proxy https_proxy all_proxy \
         no_proxy HTTP_PROXY HTTPS_PROXY ALL_PROXY NO_PROXY BASH_FUNC_module%% BASH_FUNC_ml%% \
         BASH_FUNC__module_raw%%";
-    NAMES.split(' ').any(|known| name == known)
+    SEARCH_PATHS.contains(&name) || NAMES.split(' ').any(|known| name == known)
 }

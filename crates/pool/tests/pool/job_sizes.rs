@@ -59,6 +59,7 @@ fn a_job_is_retired_if_its_memory_leaves_granted_cores_idle() {
             features: BTreeSet::new(),
             time: None,
             unseen_places: BTreeSet::new(),
+            protection: None,
         };
         pool.observe(
             NOW,

@@ -90,6 +90,7 @@ fn random_task_class(rng: &mut Rng) -> ClassSpec {
         template: None,
         group: None,
         needs: Capabilities::NONE,
+        trust: muster_proto::protection::TrustFacts::default(),
     }
 }
 
@@ -124,6 +125,7 @@ fn worker_from_script(script: &str, node: &Node) -> WorkerLimits {
         time: time_limit.or(node.time_limit).map(|limit| usable_time(limit) - Span::secs(2)),
         features: BTreeSet::new(),
         unseen_places: BTreeSet::new(),
+        protection: None,
     }
 }
 

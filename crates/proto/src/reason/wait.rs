@@ -103,6 +103,8 @@ pub enum WaitCause {
     /// The task spans this number of `nodes`, and no worker owns a suitable job. If any site
     /// `has_pool`, the pools' notes say what keeps them from submitting one.
     NoJobOfNodes { nodes: u32, has_pool: bool },
+    /// The workers would have to confine the task, but cannot.
+    Unconfinable(crate::protection::Unconfinable),
 }
 
 /// The number of queued tasks ahead of a task, broken down by why they come first.

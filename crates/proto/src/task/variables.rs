@@ -23,7 +23,33 @@ pub const TIME_LIMIT_FILE: &str = "MUSTER_TIME_LIMIT_FILE";
 /// The names of the variables that a pool's prolog has set, separated by spaces. The job script
 /// passes them to the worker.
 pub const PROLOG_VARIABLES: &str = "MUSTER_PROLOG_VARIABLES";
-/// The variables above that describe one task, so that a task that it submits must not inherit them.
+/// The search paths as they were before the prolog, joined by colons. Passed in the same way.
+pub const PATHS_BEFORE_PROLOG: &str = "MUSTER_PATHS_BEFORE_PROLOG";
+/// The variables that ask an OpenMP program to bind its threads, from the standard, GCC and Intel.
+pub const BINDING: [&str; 4] = ["OMP_PROC_BIND", "OMP_PLACES", "GOMP_CPU_AFFINITY", "KMP_AFFINITY"];
+/// The variables that list directories with software, separated by colons.
+pub const SEARCH_PATHS: [&str; 19] = [
+    "PATH",
+    "LD_LIBRARY_PATH",
+    "LIBRARY_PATH",
+    "CPATH",
+    "C_INCLUDE_PATH",
+    "CPLUS_INCLUDE_PATH",
+    "PKG_CONFIG_PATH",
+    "CMAKE_PREFIX_PATH",
+    "MANPATH",
+    "INFOPATH",
+    "PYTHONPATH",
+    "PERL5LIB",
+    "R_LIBS",
+    "R_LIBS_USER",
+    "R_LIBS_SITE",
+    "CLASSPATH",
+    "JULIA_LOAD_PATH",
+    "MATLABPATH",
+    "NODE_PATH",
+];
+/// The variables that describe one task, so that a task that it submits must not inherit them.
 pub const SETTINGS: [&str; 8] = [
     SUBMITTER,
     KEEP_FAILED,

@@ -14,7 +14,7 @@ use crate::outcome::{
     AttemptEnd, AttemptReport, CapturedStream, Failure, Outcome, OutcomeKind, RunResult,
 };
 use crate::peer::{Peer, is_name};
-use crate::protection::Protection;
+use crate::protection::PROTECTIONS_MAX;
 use crate::reason::Sentence;
 use crate::submit::{OutputDir, Rows};
 use crate::task::{BATCH_JOB_BYTES_MAX, InPlace, InputFile, OutputFile, TaskBody, Template};
@@ -202,7 +202,8 @@ impl Bounded for Offer {
             && fits_batch(&self.sites)
             && self.reserve.as_deref().is_none_or(Bounded::within)
             && self.sites.iter().all(|site| is_name(site))
-            && self.protection.len() <= Protection::COUNT
+            && self.protection.len() <= PROTECTIONS_MAX
+            && self.protection.iter().all(|(protection, _)| protection.is_within_limits())
             // `within_offer` truncates a list to its size limit. A valid list loses no entries.
             && crate::features::within_offer(&self.featured).count() == self.featured.len()
             && crate::counted::are_within(&self.counted)
@@ -286,6 +287,7 @@ impl Bounded for Template {
                 .all(|job| job.len() <= BATCH_JOB_BYTES_MAX && is_text(job))
             && self.output_dir.as_deref().is_none_or(Bounded::within)
             && self.direct_dir.iter().all(is_text)
+            && self.master_operator.as_deref().is_none_or(is_name)
             && self.excluded_paths.iter().all(is_text)
             && self.weight() <= TASK_BYTES_MAX
             && self.environment.len() <= ENVIRONMENT_MAX

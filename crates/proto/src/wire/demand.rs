@@ -9,6 +9,7 @@ use crate::limits::{
     DRAINS_MAX, FEATURES_BYTES_MAX, HOST_BYTES_MAX, SHAPES_MAX, WORKER_SAMPLES_MAX,
 };
 use crate::peer::is_name;
+use crate::protection::TrustFacts;
 use crate::resources::Resources;
 use crate::time::Span;
 use crate::{MasterId, TaskId, tagged_fields};
@@ -53,6 +54,8 @@ pub struct WaitingTasks {
     pub is_estimate: bool,
     /// The person who submitted the tasks, or `None` for the project's owner.
     pub submitter: Option<String>,
+    /// What else decides whether a worker confines the tasks.
+    pub trust: TrustFacts,
     /// The directory in which the tasks run, identified by [`crate::fit::place_id`]; 0 if they run
     /// in sandboxes.
     pub place: u64,
@@ -82,7 +85,8 @@ tagged_fields!(WaitingTasks {
         time_need,
         master,
         priority,
-        first
+        first,
+        trust
     ],
 });
 
@@ -95,6 +99,7 @@ impl WaitingTasks {
             && self.counted == other.counted
             && self.gpu_share_milli == other.gpu_share_milli
             && self.submitter == other.submitter
+            && self.trust == other.trust
             && self.place == other.place
             && self.excluded == other.excluded
             && self.time_need == other.time_need
@@ -121,6 +126,7 @@ impl WaitingTasks {
             && super::bounds::are_excluded_names(&self.excluded)
             && is_gpu_share(self.gpu_share_milli, &self.resources)
             && self.submitter.as_deref().is_none_or(is_name)
+            && self.trust.master_operator.as_deref().is_none_or(is_name)
     }
 }
 

@@ -300,7 +300,7 @@ pub struct Offer {
     pub featured: Vec<crate::features::FeaturedWorker>,
     /// The sites of the foremen below the sender, at any depth.
     pub sites: Vec<String>,
-    /// How many workers use each mechanism for hiding private keys from tasks.
+    /// How many workers have each protection.
     pub protection: ProtectionCounts,
     /// The workers in `shapes` that have counted resources, such as licences. Each entry is a
     /// description and the number of workers that match it.

@@ -238,6 +238,9 @@ impl Draw {
             counted: self.counted(),
             gpu_share_milli,
             direct_dir: self.optional(Self::name),
+            has_image: self.flag(),
+            master_operator: self.optional(Self::name),
+            private_variables: self.optional(Self::digest),
         }
     }
 

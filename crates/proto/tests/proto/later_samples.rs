@@ -7,7 +7,7 @@ use muster_proto::numbering::Numbering;
 use muster_proto::outcome::{
     AttemptEnd, AttemptReport, Outcome, OutcomeKind, Resource, ResourceUsage,
 };
-use muster_proto::protection::Protection;
+use muster_proto::protection::{Means, Protection};
 use muster_proto::submit::{OutputDir, RowRange, Rows, Signature, SubmitKey};
 use muster_proto::task::{Dependency, DependencyKind, TaskBody, Template};
 use muster_proto::wire::{
@@ -164,8 +164,11 @@ pub fn schema_9_samples() -> Vec<Frame> {
 }
 
 fn protection_samples() -> [Frame; 2] {
-    let protection =
-        [Protection::None, Protection::Landlock, Protection::Namespace, Protection::Confined];
+    let protection = [Means::None, Means::Landlock, Means::Pod].map(|means| Protection {
+        trusted: vec!["carol".to_owned()],
+        confines_all: means == Means::Pod,
+        means,
+    });
     let protection = Vec::from_iter(protection.into_iter().zip(300..));
     let offer = Offer {
         sites: vec!["lower".to_owned()],

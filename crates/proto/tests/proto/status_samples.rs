@@ -54,6 +54,7 @@ fn trust() -> Frame {
             reason: "laptop stolen".to_owned(),
             revoked_ms: 1_600_000_000_100,
         }],
+        standbys: Vec::new(),
     };
     assert_eq!(TrustList::decode(&list.encode()), Some(list.clone()));
     Frame::from(Trust {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use muster_proto::counted::Counted;
 use muster_proto::fit::{Request, TimeNeed};
+use muster_proto::protection::TrustFacts;
 use muster_proto::sizes::Size;
 use muster_proto::submit::SubmitKey;
 use muster_proto::task::Command;
@@ -40,6 +41,7 @@ pub struct ClassSpec {
     pub project_resources: Counted,
     /// The name of the person who submitted the tasks. Empty for the project's owner.
     pub submitter: String,
+    pub trust: TrustFacts,
     /// The scheduling options, such as priority and time limit.
     pub policy: Policy,
     /// The name under which run times are recorded.
@@ -97,6 +99,7 @@ impl ClassSpec {
             request: template.request(),
             project_resources: Counted::NONE,
             submitter: template.submitter.clone().unwrap_or_default(),
+            trust: template.trust_facts(),
             policy: template.policy.clone(),
             category: template.category.clone(),
             place: template
@@ -107,7 +110,8 @@ impl ClassSpec {
             server: match &template.command {
                 Command::Call(server) => {
                     // Set a bit, because 0 means "no server".
-                    FxBuildHasher.hash_one((server.as_str(), &template.environment)) | 1
+                    let variables = (&template.environment, template.private_variables);
+                    FxBuildHasher.hash_one((server.as_str(), variables)) | 1
                 }
                 Command::Exec(_) | Command::Noop => 0,
             },

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::Unbounded;
 
-use muster_proto::fit::{WHOLE_GPU, WorkerLimits, place_id};
+use muster_proto::fit::{Misfit, WHOLE_GPU, WorkerLimits, place_id};
 use muster_proto::limits::{EXCLUDED_BYTES_MAX, EXCLUDED_MAX, FEATURES_BYTES_MAX, SHAPES_MAX};
 use muster_proto::sizes::Size;
 use muster_proto::wire::WaitingTasks;
@@ -210,6 +210,8 @@ impl Scheduler {
             let has_other_reason = !child.capabilities.contains(class.needs)
                 || child.has_name_among(&class.spec.excluded)
                 || Self::failing_until(class_id, child).is_some()
+                || (self.describe_class(class_id).misfit(limits, Span::ZERO))
+                    .is_some_and(|misfit| matches!(misfit, Misfit::Confinement(_)))
                 || features.any(|feature| !limits.features.contains(feature));
             if !class.spec.place.is_empty()
                 && !has_other_reason
@@ -250,6 +252,7 @@ impl Scheduler {
             gpu_share_milli: spec.request.gpu_share_milli,
             is_estimate: spec.policy.wall_max.is_none() && recent.is_some(),
             submitter: Some(spec.submitter.clone()).filter(|name| !name.is_empty()),
+            trust: spec.trust.clone(),
             place: place_id(&spec.place),
             excluded: self.excluded_names(class_id),
             time_need: spec.time_need,

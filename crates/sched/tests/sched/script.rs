@@ -327,6 +327,7 @@ impl World {
             needs: muster_proto::Capabilities::NONE,
             start_interval: None,
             template: None,
+            trust: muster_proto::protection::TrustFacts::default(),
         });
         for name in expand_names(names) {
             self.tasks.push((name.clone(), class));

@@ -134,6 +134,7 @@ impl World {
                     needs: muster_proto::Capabilities::NONE,
                     start_interval: None,
                     template: None,
+                    trust: muster_proto::protection::TrustFacts::default(),
                 }),
                 resources,
             ));

@@ -18,7 +18,7 @@ use super::{
     AdmittedPeer, BULK_ALPN, LinkKind, LinkRate, PathWindow, RANGES_ALPN, RateLimiter, alpn_of,
     tuning,
 };
-use crate::identity::{Credentials, TrustedKeys};
+use crate::identity::{Credentials, Membership, TrustedKeys, UNKNOWN_OPERATOR};
 
 /// A connection to a peer whose certificate and role have been checked.
 ///
@@ -37,6 +37,7 @@ pub struct Link {
     pub(super) keys: Arc<[Digest]>,
     /// The certificate that the peer presented.
     certificate: Arc<CertificateDer<'static>>,
+    membership: Arc<Membership>,
     trusted: Arc<TrustedKeys>,
     last_traffic: Arc<Mutex<LastTraffic>>,
     window: Arc<PathWindow>,
@@ -86,6 +87,7 @@ impl Link {
             peer: admitted.peer,
             kind: admitted.kind,
             keys: admitted.keys.into(),
+            membership: Arc::new(Membership::of(&admitted.certificate)),
             certificate: Arc::new(admitted.certificate),
             trusted: admitted.trusted,
             carrier,
@@ -115,6 +117,25 @@ impl Link {
     /// authority issued the certificate directly.
     pub fn host_key(&self) -> Option<Digest> {
         self.keys.get(1).copied()
+    }
+
+    /// Returns whether the peer's role holds only for some projects.
+    pub fn is_limited_to_projects(&self) -> bool {
+        self.membership.is_limited(&self.peer)
+    }
+
+    /// Returns whether the peer's role holds for `project`, which is not the peer's own.
+    pub fn is_invited_to(&self, project: &str) -> bool {
+        !self.is_limited_to_projects()
+            || self.membership.projects.iter().any(|name| name == project)
+            || self.host_key().is_some_and(|key| self.trusted.is_standby(key, project))
+    }
+
+    /// Returns the invited person whose host runs the master at the other end. Returns `None` for a
+    /// master of the federation's owner, and for a standby that the owner has allowed.
+    pub fn operator(&self) -> Option<&str> {
+        let is_owners = self.trusted.is_standby(self.host_key()?, &self.peer.name);
+        (!is_owners).then(|| self.membership.host_name.as_deref().unwrap_or(UNKNOWN_OPERATOR))
     }
 
     /// The limiter for file contents on this link.
@@ -399,7 +420,7 @@ impl LinkStatistics {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloseReason {
     /// The peer closed the connection with this code.
-    #[error("closed by the peer: {0:?}")]
+    #[error("{}", describe_close(*.0))]
     Closed(CloseCode),
     /// The peer says that this process's key is revoked.
     #[error("the peer refuses this process: {0}")]
@@ -509,14 +530,24 @@ const EXPIRED_CODE: u64 = ALERT_CODE_BASE + 45;
 /// QUIC reports a TLS alert as this base code plus the alert number.
 const ALERT_CODE_BASE: u64 = 0x100;
 
+fn describe_close(code: CloseCode) -> String {
+    if code == CloseCode::NotInvited {
+        "your invitation does not hold for it; ask the federation's owner for `muster key invite \
+         --role ROLE --project NAME`"
+            .to_owned()
+    } else {
+        format!("closed by the peer: {code:?}")
+    }
+}
+
 fn close_code(number: u64) -> Option<CloseCode> {
     use CloseCode::{
-        Alien, Done, Full, Leaving, NameTaken, OtherCopy, Protocol, Revoked, Slow, Superseded,
-        Version, WrongRole,
+        Alien, Done, Full, Leaving, NameTaken, NotInvited, OtherCopy, Protocol, Revoked, Slow,
+        Superseded, Version, WrongRole,
     };
     [
         Done, WrongRole, Alien, Protocol, Slow, Version, Superseded, Leaving, Full, NameTaken,
-        Revoked, OtherCopy,
+        Revoked, OtherCopy, NotInvited,
     ]
     .into_iter()
     .find(|code| *code as u64 == number)

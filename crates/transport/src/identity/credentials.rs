@@ -181,6 +181,12 @@ impl Credentials {
         let trusted = &self.inner.trusted;
         let expected_host_key = self.with_sources(|sources| sources.host_key());
         let requesting_host_key = current.keys.get(1).copied();
+        // Workers trust an invited host's master only if its certificate names that host.
+        let lacks_operator = || {
+            self.peer.role == muster_proto::Role::Master
+                && requesting_host_key.is_some()
+                && super::Membership::of(&current.leaf).host_name.is_none()
+        };
         let standing = if trusted.revocation(&current.keys).is_some()
             || !trusted.has_authority(&current.authority)
         {
@@ -190,7 +196,7 @@ impl Credentials {
         {
             // This includes a host that has joined again, because it then has a new host key.
             Standing::OfOtherHost
-        } else if current.authority != trusted.authority() {
+        } else if current.authority != trusted.authority() || lacks_operator() {
             Standing::Superseded
         } else {
             Standing::Current

@@ -195,6 +195,9 @@ pub struct Invitation {
     pub site: String,
     /// The new member's name, or `None` if the member may choose a name.
     pub name: Option<String>,
+    /// The projects for which the role holds. Without any, the role `Master` holds for the member's
+    /// own projects, and other roles hold for all projects.
+    pub projects: Vec<String>,
     /// When the invitation expires, in milliseconds since 1970.
     pub expires_ms: u64,
 }
@@ -206,6 +209,8 @@ struct InvitationFile {
     site: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     name: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    projects: Vec<String>,
     expires_ms: u64,
 }
 
@@ -223,7 +228,9 @@ impl Authority {
         others: &[String],
     ) -> Result<Token, IdentityError> {
         let names = [Some(&invitation.site), invitation.name.as_ref()];
-        if let Some(name) = names.into_iter().flatten().find(|name| !is_name(name)) {
+        if let Some(name) =
+            names.into_iter().flatten().chain(&invitation.projects).find(|name| !is_name(name))
+        {
             return Err(IdentityError::BadName { name: name.clone() });
         }
         let mut secret = [0; SECRET_BYTES];
@@ -234,6 +241,7 @@ impl Authority {
             role: invitation.role.to_string(),
             site: invitation.site.clone(),
             name: invitation.name.clone(),
+            projects: invitation.projects.clone(),
             expires_ms: invitation.expires_ms,
         };
         let text = serde_json::to_string(&file).unwrap_or_default() + "\n";
@@ -401,6 +409,7 @@ fn read(path: &Path) -> Result<Option<Invitation>, IdentityError> {
             role: file.role.parse().ok()?,
             site: file.site,
             name: file.name,
+            projects: file.projects,
             expires_ms: file.expires_ms,
         })
     }))

@@ -18,6 +18,8 @@ use super::{Authority, IdentityError, peer_of};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinedMember {
     pub peer: Peer,
+    /// The projects that the member's invitation names.
+    pub projects: Vec<String>,
     /// The digest of the member's key.
     pub key: Digest,
     /// When the member's certificate expires, in milliseconds since 1970.
@@ -70,6 +72,7 @@ impl Authority {
         let key = key_digest(leaf)?;
         Some(JoinedMember {
             peer: peer_of(leaf, &self.federation).ok()?,
+            projects: super::Membership::of(leaf).projects,
             key,
             expires_ms: validity_ms(leaf).ok()?.ends_ms,
             predates_rotation: self.trusted.issuer_of(leaf).as_ref() != Some(&self.certificate),
@@ -125,6 +128,7 @@ impl Authority {
         };
         let mut invitations = self.invitations()?.into_iter().map(|(invitation, _)| invitation);
         Ok(is_same(OWNER)
+            || is_same(super::UNKNOWN_OPERATOR)
             || self.members()?.iter().any(has_name)
             || invitations.any(|invitation| {
                 invitation.expires_ms > crate::clock::wall_ms()

@@ -103,16 +103,12 @@ fn uri_of(certificate: &CertificateDer<'_>) -> Result<String, CertificateError> 
 }
 
 /// Returns one or two key digests. The first is the certificate's own key. If a host requested the
-/// certificate for one of its processes, the second is that host's key, which the authority stores
-/// in the subject's organizational unit.
+/// certificate for one of its processes, the second is that host's key.
 pub(crate) fn keys_of(certificate: &CertificateDer<'_>) -> Vec<Digest> {
-    let Ok((_, certificate)) = X509Certificate::from_der(certificate) else {
+    let Some(own_key) = super::invitations::key_digest(certificate) else {
         return Vec::new();
     };
-    let own_key = blake3::hash(&certificate.public_key().subject_public_key.data);
-    let mut units = certificate.subject().iter_organizational_unit();
-    let host_key = units.next().and_then(|unit| unit.as_str().ok()?.parse().ok());
-    [Some(Digest(*own_key.as_bytes())), host_key].into_iter().flatten().collect()
+    [own_key].into_iter().chain(super::Membership::of(certificate).host_key).collect()
 }
 
 fn parse_uri(uri: &str, federation: &str) -> Result<Peer, CertificateError> {

@@ -22,6 +22,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::credentials::{Certificate, spki_of, validity_ms};
 use super::invitations::key_digest;
+use super::membership::{Membership, UNKNOWN_OPERATOR};
 use super::signatures::{Purpose, is_signed, sign};
 use super::{
     Authority, CLOCK_SLACK, Credentials, IdentityError, Invitation, PemError, Token, TrustedKeys,
@@ -242,7 +243,7 @@ type Answer = Result<(CertificateDer<'static>, Trust), CertificateRefusal>;
 /// The contents of a certificate that is about to be issued.
 struct ApprovedCertificate {
     subject: Peer,
-    host_key: Option<Digest>,
+    membership: Membership,
     lifetime_ms: u64,
     /// Whether the certificate goes into the member list. False for a member's processes.
     is_member: bool,
@@ -280,7 +281,7 @@ impl Authority {
             Err(refusal) => return Ok(Err(refusal)),
         };
         let lifetime = Duration::from_millis(approved.lifetime_ms);
-        let leaf = self.certify(&key, &approved.subject, approved.host_key, lifetime)?;
+        let leaf = self.certify(&key, &approved.subject, &approved.membership, lifetime)?;
         if approved.is_member {
             self.record_member(&leaf)?;
         }
@@ -315,7 +316,7 @@ impl Authority {
         tracing::info!(name, role = %invitation.role, site = invitation.site, "an invitation was used");
         Ok(Ok(ApprovedCertificate {
             subject: Peer { role: invitation.role, site: invitation.site, name },
-            host_key: None,
+            membership: Membership { projects: invitation.projects, ..Membership::default() },
             lifetime_ms: CERTIFICATE_LIFE_MS,
             is_member: true,
         }))
@@ -327,11 +328,12 @@ impl Authority {
     fn approve_host_renewal(
         &self,
         key: &Digest,
+        projects: Vec<String>,
     ) -> Result<ApprovedCertificate, CertificateRefusal> {
         let member = self.member(key).map_err(|_| CertificateRefusal::Failed)?;
         Ok(ApprovedCertificate {
             subject: member.ok_or(CertificateRefusal::Expired)?.peer,
-            host_key: None,
+            membership: Membership { projects, ..Membership::default() },
             lifetime_ms: CERTIFICATE_LIFE_MS,
             is_member: true,
         })
@@ -349,7 +351,8 @@ impl Authority {
             site: wanted.site.clone().unwrap_or_else(|| signer_peer.site.clone()),
             name: wanted.name.clone(),
         };
-        let signer_host_key = keys.get(1).copied();
+        let mut membership = Membership::of(signer);
+        let signer_host_key = membership.host_key;
         let is_renewal = keys.first() == Some(applicant);
         // Choose the new certificate's lifetime, or `None` to refuse. A signer with a host key is a
         // process, and a signer without one is a member. Both may renew their own certificate, but
@@ -364,7 +367,7 @@ impl Authority {
             (false, None) => derived_lifetime_ms(&signer_peer, &subject),
             // A process may renew its host's certificate, but may not have any other key certified.
             (false, Some(host)) if host == *applicant => {
-                return self.approve_host_renewal(applicant);
+                return self.approve_host_renewal(applicant, membership.projects);
             }
             (false, Some(_)) => None,
         };
@@ -374,9 +377,17 @@ impl Authority {
                 wanted: subject.to_string(),
             });
         };
+        if !is_renewal {
+            membership.host_key = keys.first().copied();
+            membership.host_name = Some(signer_peer.name);
+        } else if let (Some(host_key), None) = (signer_host_key, &membership.host_name) {
+            let host = self.member(&host_key).map_err(|_| CertificateRefusal::Failed)?;
+            membership.host_name =
+                Some(host.map_or(UNKNOWN_OPERATOR.to_owned(), |host| host.peer.name));
+        }
         Ok(ApprovedCertificate {
             subject,
-            host_key: if is_renewal { signer_host_key } else { keys.first().copied() },
+            membership,
             lifetime_ms,
             is_member: is_renewal && signer_host_key.is_none(),
         })

@@ -57,6 +57,30 @@ impl Authority {
         self.publish(list, self.successors())
     }
 
+    /// Publishes whether the master of `project` on the host with `key` counts as the owner's own.
+    ///
+    /// # Errors
+    /// Fails if the authority's directory cannot be updated.
+    pub fn set_standby(
+        &self,
+        key: Digest,
+        project: &str,
+        is_allowed: bool,
+    ) -> Result<(), IdentityError> {
+        let _lock = self.begin_change()?;
+        if self.trusted.is_standby(key, project) == is_allowed {
+            return Ok(());
+        }
+        let mut list = self.trusted.list();
+        let entry = (key, project.to_owned());
+        if is_allowed {
+            list.standbys.push(entry);
+        } else {
+            list.standbys.retain(|other| *other != entry);
+        }
+        self.publish(list, self.successors()).map(drop)
+    }
+
     /// Creates the federation's next authority and deletes the old key. The old authority stays
     /// trusted until [`Authority::finish_rotation`].
     ///

@@ -47,6 +47,8 @@ pub(crate) struct TrustSnapshot {
     authorities: Vec<CertificateDer<'static>>,
     /// The reason for each revoked key.
     revoked: BTreeMap<Digest, String>,
+    /// See [`TrustList::standbys`].
+    standbys: Vec<(Digest, String)>,
     pub(crate) client_verifier: Arc<dyn ClientCertVerifier>,
     pub(crate) server_verifier: Arc<dyn ServerCertVerifier>,
 }
@@ -85,6 +87,7 @@ impl TrustedKeys {
             number: 0,
             authorities: current.authorities.iter().map(|authority| authority.to_vec()).collect(),
             revoked: Vec::new(),
+            standbys: Vec::new(),
         })
     }
 
@@ -115,6 +118,11 @@ impl TrustedKeys {
                 .is_ok_and(|single| single.has_issued(leaf, at_ms)),
         };
         current.authorities.iter().find(has_issued).cloned()
+    }
+
+    /// Returns whether the federation's owner has allowed a host to run the standby of `project`.
+    pub(crate) fn is_standby(&self, host_key: Digest, project: &str) -> bool {
+        self.known().standbys.iter().any(|(key, name)| *key == host_key && name == project)
     }
 
     /// Returns the reason why one of `keys` is no longer trusted, or `None` if none is revoked.
@@ -244,6 +252,7 @@ impl TrustSnapshot {
             signed: None,
             authorities,
             revoked: BTreeMap::new(),
+            standbys: Vec::new(),
             client_verifier: clients.build().map_err(|_| PemError::NotACertificate)?,
             server_verifier: servers.build().map_err(|_| PemError::NotACertificate)?,
         })
@@ -280,6 +289,7 @@ impl TrustSnapshot {
             number: list.number,
             signed: Some(signed.clone()),
             revoked: revoked.collect(),
+            standbys: list.standbys,
             ..TrustSnapshot::new(authorities).ok()?
         })
     }

@@ -56,6 +56,7 @@ impl TestFederation {
             site: site.to_owned(),
             name: None,
             expires_ms: wall_ms() + valid_ms,
+            projects: Vec::new(),
         };
         self.authority.invite(&invitation, 1, &[], &[]).unwrap()
     }
@@ -315,6 +316,7 @@ async fn taken_name_is_refused_without_consuming_the_invitation() {
         site: "people".to_owned(),
         name: Some("alex".to_owned()),
         expires_ms: wall_ms() + 60_000,
+        projects: Vec::new(),
     };
     let token = federation.authority.invite(&named, 1, &[], &[]).unwrap();
     assert_eq!(join(&token, &address, None, "any").await.unwrap().peer().name, "alex");
@@ -388,7 +390,7 @@ async fn an_expired_invitation_frees_its_name() {
         let name = Some(name.to_owned());
         federation
             .authority
-            .invite(&Invitation { role, site, name, expires_ms }, 1, &[], &[])
+            .invite(&Invitation { role, site, name, expires_ms, projects: Vec::new() }, 1, &[], &[])
             .unwrap();
     }
     let token = federation.invite(Role::Submitter, "people", 60_000);

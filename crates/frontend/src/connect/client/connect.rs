@@ -144,7 +144,11 @@ pub(super) fn check_close_reason(
         }
         CloseReason::NotValidToday(_) => Err(ClientError::NotValidToday { address }),
         CloseReason::Closed(
-            CloseCode::WrongRole | CloseCode::Alien | CloseCode::Protocol | CloseCode::Revoked,
+            CloseCode::WrongRole
+            | CloseCode::Alien
+            | CloseCode::Protocol
+            | CloseCode::Revoked
+            | CloseCode::NotInvited,
         )
         | CloseReason::ClosedUnknown(_)
         | CloseReason::Revoked(_)

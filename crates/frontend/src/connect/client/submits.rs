@@ -2,11 +2,17 @@
 //!
 //! A submit may take several `Submit` frames. Each frame has a template and a body for each task.
 
+use std::fs::{File, Permissions};
+use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 use std::sync::Arc;
 
 use muster_describe::in_place::umask;
 use muster_describe::task_options::identity_of;
 use muster_history::digest::hash_prefix;
+use muster_history::paths::local_path;
+use muster_proto::Digest;
 use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX};
 use muster_proto::submit::{Rows, SubmitKey};
 use muster_proto::task::{TaskBody, Template};
@@ -14,6 +20,9 @@ use muster_proto::wire::{
     CallingTask, QuerySubmit, ReleaseKeys, Submit, SubmitRecord, TaskGroup, UpdateTasks, Updated,
 };
 use muster_proto::{MasterId, TaskId, TaskKey};
+use muster_store::Durability;
+use muster_store::publish::write_file;
+use muster_transport::runtime::{join_blocking, spawn_blocking};
 
 use super::session::ReplySender;
 use super::{Client, ClientError, TaskRange};
@@ -74,7 +83,7 @@ impl Client {
             self.check_destinations(&body.destinations).await?;
         }
         let mut ranges = Vec::new();
-        for frame in split_into_frames(&with_umask(template, umask()), tasks)? {
+        for frame in split_into_frames(&prepare_to_send(template, umask()).await?, tasks)? {
             ranges.extend(self.submit_frame(frame).await?);
         }
         Ok(super::to_ranges(ranges.into_iter().flat_map(muster_proto::task_set::tasks_of)))
@@ -87,7 +96,7 @@ impl Client {
     ) -> Result<Vec<TaskRange>, ClientError> {
         let umask = umask();
         for group in &mut groups {
-            group.template = with_umask(&group.template, umask);
+            group.template = prepare_to_send(&group.template, umask).await?;
         }
         let mut ranges = Vec::new();
         while !groups.is_empty() {
@@ -199,10 +208,35 @@ impl Client {
     }
 }
 
-/// Gives tasks in sandboxes `umask`, unless they are copies of tasks that have a umask.
-fn with_umask(template: &Template, umask: u16) -> Arc<Template> {
-    let umask = template.in_place.is_none().then(|| template.umask.unwrap_or(umask));
-    Arc::new(Template { umask, ..template.clone() })
+/// Gives tasks in sandboxes `umask`, unless they are copies of tasks that have a umask. Moves the
+/// variables of in-place tasks to their private file.
+async fn prepare_to_send(template: &Template, umask: u16) -> Result<Arc<Template>, ClientError> {
+    let mut sent = template.clone();
+    let has_variables = !template.environment.is_empty() || !template.exported.is_absent();
+    match &template.in_place {
+        None => sent.umask = template.umask.or(Some(umask)),
+        Some(in_place) if has_variables && template.private_variables.is_none() => {
+            let contents = sent.take_variables();
+            let digest = Digest(*blake3::hash(&contents).as_bytes());
+            sent.private_variables = Some(digest);
+            let path = local_path(&in_place.variables_path(digest));
+            join_blocking(spawn_blocking(move || save_variables(&path, &contents))).await?;
+        }
+        Some(_) => {}
+    }
+    Ok(Arc::new(sent))
+}
+
+fn save_variables(path: &Path, contents: &[u8]) -> Result<(), ClientError> {
+    if path.exists() {
+        return Ok(());
+    }
+    let write = |file: &mut File| {
+        file.set_permissions(Permissions::from_mode(0o600))?;
+        file.write_all(contents)
+    };
+    write_file(path, Durability::Synced, write)
+        .map_err(|source| ClientError::File { path: path.to_owned(), source: Arc::new(source) })
 }
 
 /// Splits tasks into frames. Each has at most [`BATCH_MAX`] tasks, and at most [`BODY_BYTES_MAX`]

@@ -68,9 +68,9 @@ impl DiskPurpose {
 pub fn find() -> Result<Vec<DiskPlace>, CommandError> {
     let state_dir = dirs::state()?;
     let mut places = Places::default();
-    // `state-dirs` has a symbolic link to each custom directory that a daemon has used.
     let custom_dirs = Vec::from_iter(
-        entries(&state_dir.join("state-dirs")).filter_map(|link| link.canonicalize().ok()),
+        entries(&state_dir.join(crate::custom_dirs::LINKS_DIR))
+            .filter_map(|link| link.canonicalize().ok()),
     );
     // Muster creates one subdirectory per user in a scratch directory. If a custom directory is
     // such a subdirectory, its parent was used as a scratch directory and must be searched too.

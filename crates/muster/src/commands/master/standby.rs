@@ -7,7 +7,7 @@ use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::wire::copies::{CopyRequest, Reply};
 use muster_proto::{Digest, Role};
 use muster_report::escape::escape_control;
-use muster_transport::identity::JoinedMember;
+use muster_transport::identity::{Authority, JoinedMember};
 use muster_transport::keys::Keys;
 
 use crate::args::MasterAddressArgs;
@@ -83,8 +83,13 @@ fn change_hosts(
     request: &CopyRequest,
     members: &[JoinedMember],
 ) -> Result<ExitCode, CommandError> {
-    let (_, reply) = primary::request(&master.location(), request)?;
+    let (project, reply) = primary::request(&master.location(), request)?;
     let keys = if let Reply::StandbyHosts(keys) = reply { keys } else { Vec::new() };
+    if let CopyRequest::AllowStandby(key) | CopyRequest::DenyStandby(key) = request
+        && let Some(authority) = authority(master)
+    {
+        authority.set_standby(*key, &project, keys.contains(key))?;
+    }
     let mut text =
         "These hosts may be the standby:\nhosts with the same keys as the primary\n".to_owned();
     for key in keys {
@@ -98,10 +103,13 @@ fn change_hosts(
 
 /// Returns the federation's members, or an empty list if this host lacks the signing key.
 fn members(master: &MasterAddressArgs) -> Vec<JoinedMember> {
-    let dir = master.keys.clone().or_else(|| dirs::keys().ok());
-    match dir.map(|dir| Keys::open(&dir)) {
-        Some(Ok(Keys::Authority(authority))) => authority.members().unwrap_or_default(),
-        Some(Ok(Keys::Joined(_)) | Err(_)) | None => Vec::new(),
+    authority(master).and_then(|authority| authority.members().ok()).unwrap_or_default()
+}
+
+fn authority(master: &MasterAddressArgs) -> Option<Box<Authority>> {
+    match Keys::open(&master.keys.clone().or_else(|| dirs::keys().ok())?) {
+        Ok(Keys::Authority(authority)) => Some(authority),
+        Ok(Keys::Joined(_)) | Err(_) => None,
     }
 }
 

@@ -267,6 +267,7 @@ fn invitations(args: &AddArgs) -> Vec<Invitation> {
         role,
         site: args.site.clone(),
         name: None,
+        projects: Vec::new(),
         expires_ms: wall_ms() + INVITATION_VALID_MS,
     };
     let standby = Invitation {

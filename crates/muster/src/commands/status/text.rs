@@ -49,7 +49,7 @@ pub(super) fn describe(live: &LiveProject, details: Details) -> String {
         Vec::from_iter(status.activity.as_ref().map(|activity| describe_workers(&activity.sites))),
     );
     if details.is_verbose || details.has_invited_people {
-        add("keys", describe_protection(status));
+        add("trust", describe_protection(status));
     }
     add("standby", Vec::from_iter(status.standby.as_ref().map(|standby| standby.describe())));
     add("reserve", live.reserve_lines(|reserve| reserve.is_configured() || details.is_verbose));
@@ -213,11 +213,10 @@ fn describe_workers(sites: &[SiteActivity]) -> String {
     }
 }
 
-/// Returns a line for each way in which workers hide their keys from tasks.
+/// Returns a line for each protection that workers have.
 fn describe_protection(status: &StatusReply) -> Vec<String> {
-    let lines = (status.protection.iter()).map(|(mechanism, workers)| {
-        format!("{}: {}", counted(workers, "worker"), mechanism.describe())
-    });
+    let lines = (status.protection.iter())
+        .map(|(protection, workers)| format!("{}: {protection}", counted(workers, "worker")));
     lines.collect()
 }
 
@@ -311,7 +310,7 @@ const MESSAGE_CHARS_MAX: usize = 120;
 #[cfg(test)]
 mod tests {
     use muster_proto::phase::PhaseCounts;
-    use muster_proto::protection::Protection;
+    use muster_proto::protection::{Means, Protection};
     use muster_proto::reason::{CurrentState, Explanation, WaitCause};
     use muster_proto::wire::ActivitySummary;
     use muster_proto::{Resources, TaskId};
@@ -364,7 +363,7 @@ mod tests {
         assert!(plain.contains("return 22 times: a worker or site could not run"), "{plain}");
         assert_eq!(plain.matches(" attempts").count(), 1, "{plain}");
         assert!(!plain.contains("epoch") && !plain.contains("keys"), "{plain}");
-        assert!(render(false, true).contains("keys   2 workers: "));
+        assert!(render(false, true).contains("trust  2 workers: "));
         assert!(render(true, false).contains("epoch  3") && render(true, false).contains("keys"));
     }
 
@@ -373,7 +372,15 @@ mod tests {
         let mut status = StatusReply {
             epoch: 3,
             losses: vec![("no_directory".to_owned(), 22)],
-            protection: vec![(Protection::Namespace, 2)].into(),
+            protection: vec![(
+                Protection {
+                    trusted: vec!["owner".to_owned()],
+                    confines_all: false,
+                    means: Means::Landlock,
+                },
+                2,
+            )]
+            .into(),
             activity: Some(Box::new(ActivitySummary { phases, sites: Vec::new() })),
             ..StatusReply::default()
         };

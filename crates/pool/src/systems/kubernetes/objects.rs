@@ -148,6 +148,7 @@ pub(super) fn worker_arguments(job: &Job) -> Vec<String> {
     vec![
         format!("--cache={}M", (job.shape.disk_bytes >> 21).max(1)),
         "--limit-all-tasks".to_owned(),
+        "--in-pod".to_owned(),
         format!("--host=\"${NODE_VARIABLE}\""),
     ]
 }

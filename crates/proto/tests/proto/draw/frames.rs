@@ -7,7 +7,7 @@ use muster_proto::counted::CountedWorker;
 use muster_proto::features::FeaturedWorker;
 use muster_proto::fit::WorkerLimits;
 use muster_proto::limits::WORKERS_PER_SHAPE_MAX;
-use muster_proto::protection::Protection;
+use muster_proto::protection::{Means, Protection};
 use muster_proto::reason::Sentence;
 use muster_proto::task::TaskBody;
 use muster_proto::wire::{
@@ -72,7 +72,14 @@ impl Draw {
                 counted: draw.counted(),
             }),
             sites: self.list_of(4, Self::name),
-            protection: vec![(Protection::Namespace, self.any_u32())],
+            protection: vec![(
+                Protection {
+                    trusted: vec![self.name()],
+                    confines_all: self.flag(),
+                    means: Means::Pod,
+                },
+                self.any_u32(),
+            )],
             counted: self.list_of(4, |draw| {
                 (CountedWorker { shape: draw.resources(), counted: draw.counted() }, 1)
             }),
@@ -165,7 +172,15 @@ impl Draw {
             master: MasterId(self.number()),
             owner: Some(self.name().into()),
             certificates_left: Some(muster_proto::Span(self.number())),
-            protection: [(Protection::Landlock, self.any_u32())].into(),
+            protection: [(
+                Protection {
+                    trusted: vec![self.name()],
+                    confines_all: self.flag(),
+                    means: Means::Landlock,
+                },
+                self.any_u32(),
+            )]
+            .into(),
         }
     }
 

@@ -1,0 +1,67 @@
+//! What a slot does for confined tasks, besides starting them with a restriction.
+
+use std::io;
+
+use super::SlotSupervisor;
+use crate::message::{ExecutionSpec, ExitReason, FinishedExecution, SharedSpec};
+
+impl SlotSupervisor<'_> {
+    /// Empties the slot if its last task was another person's, because a confined task may access
+    /// the slot's whole directory.
+    pub(super) fn separate_people(&mut self, shared: &SharedSpec) -> io::Result<()> {
+        if self.confined_people == shared.confined_people {
+            return Ok(());
+        }
+        self.confined_people.clone_from(&shared.confined_people);
+        self.recreate_slot()
+    }
+
+    /// Returns the result of an execution whose program could not be started.
+    pub(super) fn report_failed_start(
+        &mut self,
+        execution: &ExecutionSpec,
+        reason: ExitReason,
+    ) -> io::Result<FinishedExecution> {
+        self.streams.clear()?;
+        let mut finished = FinishedExecution::not_started(execution.execution_id, reason);
+        if self.explain_denied_path(execution, &finished.reason)?
+            && let Ok((_, stderr)) = self.streams.collect(&self.store, execution)?
+        {
+            finished.stderr = stderr;
+        }
+        Ok(finished)
+    }
+
+    /// Adds a line to the standard error of a confined task that has failed, if its last messages or
+    /// its command have a denied path, or if it lacks a program. Returns whether it did.
+    pub(super) fn explain_denied_path(
+        &mut self,
+        execution: &ExecutionSpec,
+        reason: &ExitReason,
+    ) -> io::Result<bool> {
+        let Some(paths) = &self.starter.confined_to else {
+            return Ok(false);
+        };
+        let (text, lacks_program) = match reason {
+            ExitReason::Exited(0) => return Ok(false),
+            // A shell exits with 126 or 127 if it cannot start a program.
+            ExitReason::Exited(code) => (self.streams.end_of_stderr()?, matches!(code, 126 | 127)),
+            ExitReason::Signalled(_) => (self.streams.end_of_stderr()?, false),
+            ExitReason::NotFound | ExitReason::NotExecutable => (String::new(), true),
+            ExitReason::NoInterpreter(line) => (line.clone(), true),
+            _ => return Ok(false),
+        };
+        // The command of a function call is the source code of its server.
+        let command = if execution.call.is_some() { "" } else { execution.program().as_str() };
+        let denied = match paths.find_denied(&text).or_else(|| paths.find_denied(command)) {
+            Some(path) => format!("is denied {path}"),
+            None if lacks_program => "cannot run the programs of the worker's account".to_owned(),
+            None => return Ok(false),
+        };
+        self.streams.add_message(&format!(
+            "this task is confined, and {denied}. The worker's owner can allow a path with \
+             --allow-read or --allow-write, or a person with --trust"
+        ));
+        Ok(true)
+    }
+}
