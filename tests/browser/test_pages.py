@@ -109,7 +109,7 @@ def links(project: Project) -> dict[str, str]:
     project.call("demo", "--rounds", "6")
     project.call("sim", "run", "replica-exchange-foremen", "-o", "simulation.html")
     link = project.start("web", "--project", "pages")
-    base = link.partition("?")[0]
+    base = link.replace("?token=", "") + "/"
     pages = {
         "overview": link,
         "tasks": f"{base}tasks?state=failed",
@@ -161,10 +161,20 @@ def check(pages: dict[str, str], directory: Path) -> list[str]:
                     for rule in found["violations"]:
                         wrong.append(f"{what}: {rule['id']}: {rule['nodes'][0]['html'][:200]}")
         wrong += check_updates(driver, pages["overview"])
+        wrong += [f"a cookie is set: {cookie['name']}" for cookie in driver.get_cookies()]
+        wrong += check_links(driver, pages["federation"])
         wrong += [f"logged: {entry['message']}" for entry in driver.get_log("browser") if entry["level"] == "SEVERE"]
     finally:
         driver.quit()
     return wrong
+
+
+def check_links(driver, link: str) -> list[str]:
+    """Follows the links from the federation's page to a project and back. Each must keep the token."""
+    driver.get(link)
+    for text in ("pages", "Workers", "Federation"):
+        driver.find_element("link text", text).click()
+    return [] if driver.current_url == link else [f"the links lead to {driver.current_url}"]
 
 
 def check_updates(driver, link: str) -> list[str]:

@@ -168,6 +168,10 @@ fn an_observer_gets_events_history_and_failures_also_after_a_restart() {
     {
         assert!(overview.contains(expected), "{expected} in {overview}");
     }
+    // A browser has the token in the path, so an absolute link would lose the token.
+    for page in [&overview, &pages.get("/federation")] {
+        assert!(!page.contains(r#"="/"#) && !page.contains("set-cookie"), "{page}");
+    }
     assert!(pages.get("/p/p/tasks?state=failed&like=2").contains("3 tasks, starting"));
     let log = owner.master_dir("p").join("events.jsonl");
     until_true("each line is printed once", LONG, || {

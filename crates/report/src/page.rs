@@ -34,18 +34,18 @@ fn meta(name: &str, content: &str) -> Markup {
     tag("meta").attr("name", name).attr("content", content).empty()
 }
 
-/// Returns a server-rendered page with `navigation` above the sections. The script `/live.js` keeps
-/// the sections up to date.
+/// Returns a server-rendered page with `navigation` above the sections. The script `live.js` keeps
+/// the sections up to date. `root` is the relative URL of the top of the dashboard.
 ///
 /// The page has no content security policy tag, because the server sends the policy.
-pub fn live_page(title: &str, navigation: Markup, sections: Markup) -> String {
+pub fn live_page(title: &str, root: &str, navigation: Markup, sections: Markup) -> String {
     let head = tag("head").holding([
         tag("meta").attr("charset", "utf-8").empty(),
         meta("viewport", "width=device-width, initial-scale=1"),
         meta("color-scheme", "light dark"),
         tag("title").text(title),
-        tag("link").attr("rel", "stylesheet").attr("href", "/page.css").empty(),
-        tag("script").attr("src", "/live.js").attr("defer", "").holding([]),
+        tag("link").attr("rel", "stylesheet").attr("href", format!("{root}page.css")).empty(),
+        tag("script").attr("src", format!("{root}live.js")).attr("defer", "").holding([]),
     ]);
     let header = tag("header").holding([tag("h1").text(title), navigation]);
     let body = tag("body").holding([header, tag("main").holding([sections])]);

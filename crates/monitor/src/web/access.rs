@@ -1,11 +1,14 @@
 //! Access control. A request must carry the token, use this server's own host name, and not be a
 //! cross-site request.
+//!
+//! A browser carries the token as the first segment of each URL's path, and all links are relative.
+//! A cookie would not do, because browsers send cookies to every port of a host.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use hyper::HeaderMap;
-use hyper::header::{AUTHORIZATION, COOKIE, HOST, ORIGIN};
+use hyper::header::{AUTHORIZATION, HOST, ORIGIN};
+use hyper::{HeaderMap, Uri};
 use muster_node::runtime::SystemError;
 use muster_transport::host::host_name;
 
@@ -13,9 +16,16 @@ use muster_transport::host::host_name;
 #[derive(Debug)]
 pub struct Access {
     token: String,
-    /// The name of the cookie that holds the token.
-    cookie: String,
     address: SocketAddr,
+}
+
+/// How to answer a request that has the token.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Admission<'a> {
+    /// Serve this path, from which the token has been removed.
+    Page(&'a str),
+    /// Redirect to this address on the same server, whose path starts with the token.
+    Redirect(String),
 }
 
 /// The reason why a request is refused.
@@ -28,27 +38,16 @@ pub enum AccessRefusal {
 }
 
 impl Access {
-    /// Creates the access rules for a project's pages. Generates a token if none is given.
+    /// Creates the access rules for a server. Generates a token if none is given.
     ///
     /// # Errors
     /// Fails if the system provides no random numbers.
-    pub fn new(
-        project: &str,
-        address: SocketAddr,
-        token: Option<String>,
-    ) -> Result<Access, SystemError> {
+    pub fn new(address: SocketAddr, token: Option<String>) -> Result<Access, SystemError> {
         let token = match token {
             Some(token) => token,
             None => random_token().map_err(SystemError)?,
         };
-        let sanitized_name = project
-            .chars()
-            .map(|character| if character.is_ascii_alphanumeric() { character } else { '-' });
-        Ok(Access {
-            token,
-            cookie: format!("muster-{}", sanitized_name.collect::<String>()),
-            address,
-        })
+        Ok(Access { token, address })
     }
 
     /// Returns the login URL, which contains the token.
@@ -56,39 +55,40 @@ impl Access {
         format!("http://{}/?token={}", self.address, self.token)
     }
 
-    /// Returns the header value that stores the token in a browser cookie.
-    pub fn cookie(&self) -> String {
-        format!("{}={}; Path=/; HttpOnly; SameSite=Strict", self.cookie, self.token)
-    }
-
-    /// Returns whether a URL's query string contains the correct token.
-    pub fn has_token_in_query(&self, query: Option<&str>) -> bool {
-        let mut parts = query.unwrap_or_default().split('&');
-        parts.any(|part| part.strip_prefix("token=").is_some_and(|token| self.is_token(token)))
-    }
-
-    /// Checks the headers of a request.
+    /// Decides how to answer a request.
     ///
     /// # Errors
     /// Fails if the request is not authorized.
-    pub fn check(&self, headers: &HeaderMap) -> Result<(), AccessRefusal> {
+    pub fn check<'a>(&self, uri: &'a Uri, headers: &HeaderMap) -> Result<Admission<'a>, AccessRefusal> {
         let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let host = header(HOST).unwrap_or_default();
         let origin = header(ORIGIN).map(|origin| origin.trim_start_matches("http://"));
         if !self.is_server_name(host) || origin.is_some_and(|origin| origin != host) {
             return Err(AccessRefusal::Alien);
         }
-        let bearer = header(AUTHORIZATION).and_then(|value| value.strip_prefix("Bearer "));
-        let mut cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
-        let has_cookie = cookies.any(|cookies| {
-            let mut cookies = cookies.split(';').filter_map(|cookie| cookie.trim().split_once('='));
-            cookies.any(|(name, value)| name == self.cookie && self.is_token(value))
-        });
-        if has_cookie || bearer.is_some_and(|bearer| self.is_token(bearer.trim())) {
-            Ok(())
-        } else {
-            Err(AccessRefusal::NoToken)
+        let path = uri.path();
+        let segments = path.strip_prefix('/').unwrap_or_default();
+        let (first_segment, rest) = segments.split_at(segments.find('/').unwrap_or(segments.len()));
+        if self.is_token(first_segment) {
+            // Relative links keep the token only if a slash follows it.
+            return Ok(if rest.is_empty() {
+                Admission::Redirect(format!("{path}/"))
+            } else {
+                Admission::Page(rest)
+            });
         }
+        let bearer = header(AUTHORIZATION).and_then(|value| value.strip_prefix("Bearer "));
+        if bearer.is_some_and(|bearer| self.is_token(bearer.trim())) {
+            return Ok(Admission::Page(path));
+        }
+        let (tokens, parameters): (Vec<&str>, Vec<&str>) =
+            uri.query().unwrap_or_default().split('&').partition(|part| part.starts_with("token="));
+        if !tokens.iter().any(|part| self.is_token(&part["token=".len()..])) {
+            return Err(AccessRefusal::NoToken);
+        }
+        let separator = if parameters.is_empty() { "" } else { "?" };
+        let query = parameters.join("&");
+        Ok(Admission::Redirect(format!("/{}/{segments}{separator}{query}", self.token)))
     }
 
     /// Whether a `Host` header names this server. Other names are rejected to prevent DNS
@@ -149,48 +149,57 @@ mod tests {
 
     const TOKEN: &str = "0123456789abcdef";
 
-    fn check(listen: &str, headers: &[(&'static str, &str)]) -> Result<(), AccessRefusal> {
-        let address = listen.parse().expect("an address");
-        let access = Access::new("p.1", address, Some(TOKEN.to_owned()))
-            .expect("`Access::new` succeeds when it is given a token");
-        let headers = headers.iter().map(|(name, value)| {
-            let name = hyper::header::HeaderName::from_static(name);
-            (name, value.parse().expect("the header value is valid"))
-        });
-        access.check(&headers.collect())
+    const BEARER: (&str, &str) = ("authorization", "Bearer 0123456789abcdef");
+    const LOCAL_HOST: (&str, &str) = ("host", "127.0.0.1:80");
+
+    #[test]
+    fn token_is_accepted_in_the_path_the_query_or_a_bearer_header() {
+        let access = access("127.0.0.1:80");
+        let redirect = |rest| Ok(Admission::Redirect(format!("/{TOKEN}/{rest}")));
+        for (address, expected) in [
+            (format!("/{TOKEN}/p/x/tasks?id=1"), Ok(Admission::Page("/p/x/tasks"))),
+            (format!("/{TOKEN}"), redirect("")),
+            (format!("/?token={TOKEN}"), redirect("")),
+            (format!("/task?token={TOKEN}&id=1"), redirect("task?id=1")),
+            (format!("//other.example/?token={TOKEN}"), redirect("/other.example/")),
+            (format!("/{TOKEN}0/"), Err(AccessRefusal::NoToken)),
+            ("/?token=0123456789abcdee".to_owned(), Err(AccessRefusal::NoToken)),
+            ("/".to_owned(), Err(AccessRefusal::NoToken)),
+        ] {
+            let uri: Uri = address.parse().expect("a URI");
+            assert_eq!(access.check(&uri, &headers(&[LOCAL_HOST])), expected, "{address}");
+        }
+        assert_eq!(refusal(&access, &[LOCAL_HOST, BEARER]), None);
     }
 
     #[test]
-    fn requests_need_the_token_and_a_matching_host() {
-        let cookie = ("cookie", "a=b; muster-p-1=0123456789abcdef");
-        let local_host = ("host", "127.0.0.1:80");
-        assert_eq!(check("127.0.0.1:80", &[local_host, cookie]), Ok(()));
-        assert_eq!(
-            check(
-                "127.0.0.1:80",
-                &[("host", "localhost:80"), ("authorization", "Bearer 0123456789abcdef")]
-            ),
-            Ok(())
-        );
-        assert_eq!(check("127.0.0.1:80", &[local_host]), Err(AccessRefusal::NoToken));
-        assert_eq!(
-            check("127.0.0.1:80", &[local_host, ("cookie", "muster-p-1=0123456789abcdee")]),
-            Err(AccessRefusal::NoToken)
-        );
+    fn requests_need_a_matching_host() {
+        let local = access("127.0.0.1:80");
         for host in ["127.0.0.1:9000", "localhost", "[::1]", "[::1]:9000"] {
-            assert_eq!(check("127.0.0.1:80", &[("host", host), cookie]), Ok(()), "{host}");
+            assert_eq!(refusal(&local, &[("host", host), BEARER]), None, "{host}");
         }
+        let alien = Some(AccessRefusal::Alien);
         for host in ["evil.example:80", "10.0.0.1:80", ""] {
-            assert_eq!(
-                check("127.0.0.1:80", &[("host", host), cookie]),
-                Err(AccessRefusal::Alien),
-                "{host}"
-            );
+            assert_eq!(refusal(&local, &[("host", host), BEARER]), alien, "{host}");
         }
-        assert_eq!(
-            check("127.0.0.1:80", &[local_host, cookie, ("origin", "http://evil.example")]),
-            Err(AccessRefusal::Alien)
-        );
-        assert_eq!(check("0.0.0.0:80", &[("host", "10.0.0.1:80"), cookie]), Ok(()));
+        assert_eq!(refusal(&local, &[LOCAL_HOST, BEARER, ("origin", "http://evil.example")]), alien);
+        assert_eq!(refusal(&access("0.0.0.0:80"), &[("host", "10.0.0.1:80"), BEARER]), None);
+    }
+
+    fn access(listen: &str) -> Access {
+        Access::new(listen.parse().expect("an address"), Some(TOKEN.to_owned()))
+            .expect("`Access::new` succeeds when it is given a token")
+    }
+
+    fn refusal(access: &Access, pairs: &[(&'static str, &str)]) -> Option<AccessRefusal> {
+        access.check(&Uri::from_static("/metrics"), &headers(pairs)).err()
+    }
+
+    fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
+        let headers = pairs.iter().map(|(name, value)| {
+            let name = hyper::header::HeaderName::from_static(name);
+            (name, value.parse().expect("the header value is valid"))
+        });
+        headers.collect()
     }
 }

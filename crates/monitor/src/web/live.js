@@ -8,6 +8,8 @@ const lost = Object.assign(document.createElement("p"), {
   role: "alert",
   textContent: "muster web does not answer. This page is no longer up to date.",
 });
+// The top of the dashboard. Its path contains the access token.
+const root = new URL(".", document.currentScript.src).pathname;
 let source = null;
 
 // Replaces a part, and keeps what the reader has opened, scrolled and focused in it.
@@ -50,7 +52,8 @@ function follow() {
   source?.close();
   source = null;
   if (document.hidden) return;
-  source = new EventSource("/live?page=" + encodeURIComponent(location.pathname.slice(1) + location.search));
+  const page = location.pathname.slice(root.length) + location.search;
+  source = new EventSource(root + "live?page=" + encodeURIComponent(page));
   source.onmessage = update;
   source.onopen = () => setStale(false);
   source.onerror = () => setStale(true);

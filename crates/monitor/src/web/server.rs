@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use hyper::body::{Bytes, Incoming};
-use hyper::header::{ACCEPT, LOCATION, SET_COOKIE};
+use hyper::header::{ACCEPT, LOCATION};
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
@@ -19,8 +19,9 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::ServedProjects;
-use super::access::{Access, AccessRefusal};
+use super::access::{Access, AccessRefusal, Admission};
 use super::body::PageBody;
+use super::views::root_of;
 
 /// The HTTP server of the dashboard.
 #[derive(Debug)]
@@ -75,36 +76,28 @@ impl Server {
         let response = Response::builder()
             .header("cache-control", "no-store")
             .header("content-security-policy", CONTENT_SECURITY_POLICY)
+            // The URLs contain the token.
             .header("referrer-policy", "no-referrer")
             .header("x-content-type-options", "nosniff");
-        let path = request.uri().path();
         let query = request.uri().query();
-        let refusal = self.access.check(request.headers()).err();
-        // The link that `muster web` prints contains an access token, which is exchanged for a
-        // cookie here. An `Alien` request (wrong `Host` header, or cross-origin) gets no cookie.
-        if self.access.has_token_in_query(query) && refusal != Some(AccessRefusal::Alien) {
-            // Redirect, so that the token stays out of browser history and other servers' logs.
-            let redirect = response
-                .status(StatusCode::SEE_OTHER)
-                .header(LOCATION, path)
-                .header(SET_COOKIE, self.access.cookie())
-                .body(PageBody::Whole(None));
-            return Ok(redirect.expect("the headers are valid"));
-        }
         let accept = request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok());
-        let reply = match refusal {
-            Some(AccessRefusal::Alien) => error_reply(
+        let reply = match self.access.check(request.uri(), request.headers()) {
+            Ok(Admission::Redirect(location)) => {
+                let redirect = response.status(StatusCode::SEE_OTHER).header(LOCATION, location);
+                return Ok(redirect.body(PageBody::Whole(None)).expect("the headers are valid"));
+            }
+            Err(AccessRefusal::Alien) => error_reply(
                 StatusCode::FORBIDDEN,
                 "the Host header does not name this server; open the link that `muster web` printed\n",
             ),
-            Some(AccessRefusal::NoToken) => error_reply(
+            Err(AccessRefusal::NoToken) => error_reply(
                 StatusCode::UNAUTHORIZED,
                 "open the link that `muster web` has printed\n",
             ),
-            None if !matches!(*request.method(), Method::GET | Method::HEAD) => {
+            Ok(Admission::Page(_)) if !matches!(*request.method(), Method::GET | Method::HEAD) => {
                 error_reply(StatusCode::METHOD_NOT_ALLOWED, "this server is read-only\n")
             }
-            None => {
+            Ok(Admission::Page(path)) => {
                 Rc::clone(&self)
                     .route_request(path, query.unwrap_or_default(), accept.unwrap_or_default())
                     .await
@@ -133,10 +126,10 @@ impl Server {
                 if let Some(metrics) = self.views.metrics(path, format).await {
                     ok_reply(format.content_type(), metrics)
                 } else if let Some(page) = self.views.page(path, query).await {
-                    let page = live_page(&page.title, page.navigation, page.sections);
+                    let page = live_page(&page.title, root_of(path), page.navigation, page.sections);
                     ok_reply("text/html; charset=utf-8", page)
                 } else {
-                    error_reply(StatusCode::NOT_FOUND, "not found; try /\n")
+                    error_reply(StatusCode::NOT_FOUND, "there is no such page\n")
                 }
             }
         }

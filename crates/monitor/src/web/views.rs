@@ -115,7 +115,7 @@ impl ServedProjects {
         let project = follower.project();
         Some(Page {
             title: project.name.clone(),
-            navigation: pages::navigation(name),
+            navigation: pages::navigation(root_of(path), name),
             sections: all([pages::unreachable_alert(&project), sections]),
             interval,
         })
@@ -199,6 +199,11 @@ impl ServedProjects {
             interval: UPDATE_INTERVAL,
         }
     }
+}
+
+/// Returns the relative URL that leads from the page at `path` to the top of the dashboard.
+pub(super) fn root_of(path: &str) -> &'static str {
+    if path.starts_with("/p/") { "../../" } else { "./" }
 }
 
 fn spawn_follower(follower: ProjectFollower) -> (Rc<ProjectFollower>, AbortHandle) {

@@ -23,7 +23,7 @@ use crate::runtime::{Interrupt, runtime};
 /// tasks are waiting
 ///
 /// With a catalog, the dashboard shows all projects, so you do not need to name one. The printed
-/// URL contains an access token, which the browser stores as a cookie. The dashboard is read-only.
+/// URL contains an access token, and so does the address of each page. The dashboard is read-only.
 /// Prometheus can scrape /metrics, using the token as a bearer token.
 #[derive(Args, Debug)]
 pub struct WebArgs {
@@ -65,8 +65,7 @@ pub fn web(args: &WebArgs) -> Result<ExitCode, CommandError> {
         let candidates = Vec::from_iter(previous_address.into_iter().chain([args.listen]));
         let listener = TcpListener::bind(&candidates[..]).await.map_err(to_bind_error)?;
         let address = listener.local_addr().map_err(to_bind_error)?;
-        let name = project.as_deref().unwrap_or("federation");
-        let access = Access::new(name, address, args.token.clone().or(previous_token))?;
+        let access = Access::new(address, args.token.clone().or(previous_token))?;
         let projects = open_projects(&master, project, replicas).await?;
         print(&format!("{}\n", access.link()))?;
         if args.with_parent.is_none() {

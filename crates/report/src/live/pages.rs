@@ -23,10 +23,11 @@ use super::LiveProject;
 use super::site_state::Severity;
 use crate::markup::{Markup, tag, text};
 
-/// Renders a project's navigation bar, highlighting the page `current`.
-pub fn navigation(current: &str) -> Markup {
+/// Renders a project's navigation bar, highlighting the page `current`. `root` is the relative URL
+/// of the top of the dashboard.
+pub fn navigation(root: &str, current: &str) -> Markup {
     let links = PAGES.map(|(page, name)| nav_link(&format!("./{page}"), name, page == current));
-    let links = links.into_iter().chain([link("/federation", "Federation")]);
+    let links = links.into_iter().chain([link(&format!("{root}federation"), "Federation")]);
     tag("nav").attr("aria-label", "Pages").holding(links)
 }
 
@@ -35,8 +36,8 @@ pub fn federation_navigation(has_project: bool) -> Markup {
     if !has_project {
         return Markup::default();
     }
-    let links = PAGES.into_iter().map(|(page, name)| link(&format!("/{page}"), name));
-    let links = links.chain([nav_link("/federation", "Federation", true)]);
+    let links = PAGES.into_iter().map(|(page, name)| link(&format!("./{page}"), name));
+    let links = links.chain([nav_link("./federation", "Federation", true)]);
     tag("nav").attr("aria-label", "Pages").holding(links)
 }
 

@@ -315,7 +315,7 @@ fn the_federation_links_to_the_unreachable_tasks_of_a_project() {
 
     let page = pages::federation(&Federation::new(None, vec![&project]));
 
-    let link = r#"href="/p/p/tasks?state=unreachable">17<"#;
+    let link = r#"href="./p/p/tasks?state=unreachable">17<"#;
     assert!(page.as_str().contains(link), "{}", page.as_str());
 }
 

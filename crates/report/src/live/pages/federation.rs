@@ -61,7 +61,7 @@ fn projects(federation: &Federation<'_>) -> Table {
         let owner = status.owner.as_deref().unwrap_or_default().to_owned();
         let last_cells = [owner, standby.unwrap_or_else(|| "none".to_owned())];
         table.push([project.name.clone()].into_iter().chain(counts).chain(last_cells));
-        let base_url = format!("/p/{}/", project.name);
+        let base_url = format!("./p/{}/", project.name);
         for (column, phase) in (1..).zip(phases).filter(|_| is_reachable) {
             table.link(row, column, format!("{base_url}tasks?state={}", phase.as_str()));
         }
@@ -90,7 +90,7 @@ fn sites(federation: &Federation<'_>) -> Table {
             site.state.as_ref().map_or("in the catalog", |state| &state.label).to_owned(),
         ]);
         if let Some(project) = projects.clone().next() {
-            table.link(row, 1, format!("/p/{}/workers?site={name}", project.name));
+            table.link(row, 1, format!("./p/{}/workers?site={name}", project.name));
         }
     }
     table
@@ -116,7 +116,7 @@ fn shares(federation: &Federation<'_>) -> Markup {
                 percent(share(load.cores_milli as f64, site.summary.cores_milli as f64)),
                 due.map_or_else(|| "\u{2013}".to_owned(), |(_, due)| format!("{due} %")),
             ]);
-            table.link(row, 2, format!("/p/{project}/tasks?state=running&site={name}"));
+            table.link(row, 2, format!("./p/{project}/tasks?state=running&site={name}"));
         }
     }
     if table.rows.is_empty() { tag("p").text("No task is running.") } else { table.html() }
