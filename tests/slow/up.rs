@@ -143,6 +143,51 @@ fn up_keeps_data_options_until_they_are_replaced() {
 }
 
 #[test]
+fn up_keeps_omitted_options_until_they_are_unset() {
+    let host = host(&SLURM);
+    let line = "up lab --address 127.0.0.1 --confine --for owner --prolog true --data d=. -- -p short";
+    host.run(line).ended_with(0);
+
+    let resized = host.run("up lab --max-workers 3 --allow-read /usr").ended_with(0);
+    let unset = host.run(&["up", "lab", "--prolog=", "--allow-read", "", "--data=", "--", ""]);
+    let unconfined = host.run("up lab --confine=no --for=").ended_with(0);
+
+    assert!(resized.stdout.contains("--data=d="), "{resized:?}");
+    assert_eq!(changes(&resized.stdout), "now --allow-read=/usr --max-workers=3");
+    assert_eq!(
+        changes(&unset.ended_with(0).stdout),
+        "no longer --allow-read=/usr --prolog=true -- -p short"
+    );
+    assert_eq!(changes(&unconfined.stdout), "no longer --confine --for=owner");
+    let down = host.run("down").ended_with(0);
+    let restart = "`muster up lab --pool=slurm --max-workers=3 --address=127.0.0.1`";
+    assert!(down.stdout.contains(restart), "{down:?}");
+}
+
+#[test]
+fn protections_outlast_down_no_pool_and_another_system() {
+    let host = host(&SLURM);
+    let line = "up lab --address 127.0.0.1 --confine --for owner --max-workers 9 --data d=. -- -p short";
+    host.run(line).ended_with(0);
+
+    host.run("down").ended_with(0);
+    let restarted = host.run("up lab").ended_with(0);
+    host.run("up lab --pool none").ended_with(0);
+    host.run("down").ended_with(0);
+    let without_pool = host.run("up lab").ended_with(0);
+    let moved = host.run("up lab --pool local").ended_with(0);
+
+    assert!(restarted.stdout.contains("9 workers, with -p short"), "{restarted:?}");
+    assert_eq!(changes(&restarted.stdout), "");
+    assert!(!without_pool.stdout.contains("slurm"), "{without_pool:?}");
+    assert_eq!(changes(&moved.stdout), "no longer --max-workers=9 -- -p short");
+    let down = host.run("down").ended_with(0);
+    for kept in ["--data=d=", "--pool=local", "--for=owner", "--confine"] {
+        assert!(down.stdout.contains(kept), "{kept} in {down:?}");
+    }
+}
+
+#[test]
 fn up_does_not_change_the_data_of_a_service_with_other_options() {
     let host = host(&[("crontab", CRONTAB)]);
     let foreman = "foreman --site lab --parent 127.0.0.1:9 --listen 127.0.0.1:0 --state-dir own";
@@ -317,6 +362,11 @@ fn service_pids(host: &Host) -> Vec<Pid> {
     let list = host.run("service list").ended_with(0).stdout;
     let pid = |rest: &str| Pid::from_raw(rest.split_whitespace().next()?.parse().ok()?);
     list.split("runs as process ").skip(1).filter_map(pid).collect()
+}
+
+/// Returns the changes of the pool's options that `muster up` has printed.
+fn changes(stdout: &str) -> &str {
+    stdout.lines().find_map(|line| line.strip_prefix("options  ")).unwrap_or_default()
 }
 
 fn read(host: &Host, name: &str) -> String {

@@ -9,7 +9,7 @@ pub mod account;
 pub mod batch_system;
 pub mod catalog_addresses;
 pub mod daemon;
-pub mod joined_site;
+pub mod kept_options;
 mod pool_change;
 pub mod primary;
 pub mod project_rule;

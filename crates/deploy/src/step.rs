@@ -30,6 +30,11 @@ pub enum Step {
         description: String,
         before: Option<String>,
     },
+    /// The pool has gained the arguments `added`, and lost the arguments `removed`.
+    OptionsChanged {
+        added: Vec<String>,
+        removed: Vec<String>,
+    },
     /// The site has no worker pool. `is_requested` is set if the user chose `--pool none`.
     NoPool {
         is_requested: bool,

@@ -15,7 +15,7 @@ use muster_proto::diagnostic::CommandError;
 use super::batch_system::{self, PoolChoice};
 use super::daemon::{Daemon, with_listen_option};
 use super::pool_change::PoolChange;
-use super::{ClusterError, project_rule};
+use super::{ClusterError, kept_options, project_rule};
 use crate::notice::{Notice, notify};
 use crate::options::kubernetes::keep_kubeconfig;
 use crate::options::offered_data::OfferedDataArgs;
@@ -77,12 +77,13 @@ pub struct SitePlan {
     /// The foreman's `--data`, `--writable-data` and `--remote-data` arguments.
     data_arguments: Vec<String>,
     pool: Option<PoolChange>,
+    /// Reports how the pool's options differ from the previous options.
+    pub(super) option_changes: Option<Step>,
 }
 
 impl SitePlan {
     /// Validates the options, including a check with the batch system, without changing anything.
-    /// If no data options are given, the foreman keeps its current ones.
-    pub fn new(
+    pub(super) fn new(
         name: &str,
         kind: SiteKind,
         choice: PoolChoice,
@@ -95,12 +96,13 @@ impl SitePlan {
         let foreman = Daemon::foreman(&site)?;
         let mut data = options.data.to_arguments();
         foreman.refuse_manual_start()?;
-        if data.is_empty() {
+        if kind == SiteKind::OfProject && has_custom_options(&foreman, kind) {
+            if !data.is_empty() {
+                return Err(ClusterError::OwnService(services::foreman_name(name)).into());
+            }
             data = OfferedDataArgs::data_arguments_in(foreman.arguments());
-        } else if kind == SiteKind::OfProject && has_custom_options(&foreman, kind) {
-            return Err(ClusterError::OwnService(services::foreman_name(name)).into());
         }
-        let mut plan = SitePlan { site, kind, choice, foreman, data_arguments: data, pool: None };
+        let mut plan = SitePlan { site, kind, choice, foreman, data_arguments: data, pool: None, option_changes: None };
         plan.pool = plan.plan_pool(options)?;
         Ok(plan)
     }
@@ -123,10 +125,7 @@ impl SitePlan {
         // `--pool auto` keeps the existing batch system, or an earlier `--pool none`. Otherwise it
         // detects the system. `None` means that the site gets no pool.
         let system = match (self.choice, existing_system) {
-            (PoolChoice::Kubernetes, previous)
-            | (PoolChoice::Auto, previous @ Some(BatchSystem::Kubernetes(_))) => {
-                Some(options.kubernetes(previous.as_ref())?)
-            }
+            (PoolChoice::Kubernetes, _) => Some(options.kubernetes()?),
             (PoolChoice::Auto, Some(existing_system)) => Some(existing_system),
             (PoolChoice::Auto, None)
                 if site.state_dir.join(NO_POOL_FILE).exists() && !needs_batch =>
@@ -194,10 +193,16 @@ impl SitePlan {
         if !self.data_arguments.is_empty() {
             steps.push(Step::DataOffered(self.data_arguments.clone()));
         }
+        let keeps_saved_options = self.kind == SiteKind::OfProject && self.pool.is_none();
+        if keeps_saved_options {
+            kept_options::remember(&self.site, self.kind)?;
+        }
         steps.extend(self.apply_pool()?);
+        steps.extend(self.option_changes.clone());
         steps.extend(self.report_old_data_and_pools()?);
-        // The site runs now, so delete any options that were saved when it was stopped.
-        super::joined_site::forget(&self.site)?;
+        if !keeps_saved_options {
+            kept_options::forget(&self.site)?;
+        }
         if manager == Manager::None {
             warn_about_missing_manager();
         }
@@ -354,4 +359,4 @@ fn warn_about_missing_manager() {
 }
 
 /// The file in a foreman's state directory that remembers `--pool none`.
-const NO_POOL_FILE: &str = "no-pool";
+pub(super) const NO_POOL_FILE: &str = "no-pool";

@@ -49,18 +49,6 @@ impl KubernetesOptions {
         }
     }
 
-    /// Takes each omitted option from `previous`.
-    #[must_use]
-    pub(super) fn or(self, previous: KubernetesOptions) -> KubernetesOptions {
-        KubernetesOptions {
-            image: self.image.or(previous.image),
-            init_image: self.init_image.or(previous.init_image),
-            context: self.context.or(previous.context),
-            namespace: self.namespace.or(previous.namespace),
-            pod_template: self.pod_template.or(previous.pod_template),
-        }
-    }
-
     pub(super) fn to_arguments(&self) -> Vec<String> {
         let values = [
             ("image", &self.image),
@@ -136,13 +124,9 @@ impl KubernetesOptions {
 pub(crate) fn keep_kubeconfig(pool: &mut Definition, previous: &Definition) {
     if let [BatchSystem::Kubernetes(_), BatchSystem::Kubernetes(_)] =
         [&pool.system, &previous.system]
+        && let Some(files) = previous.environment.get("KUBECONFIG")
     {
-        if pool.options.is_empty() {
-            pool.options.clone_from(&previous.options);
-        }
-        if let Some(files) = previous.environment.get("KUBECONFIG") {
-            pool.environment.entry("KUBECONFIG".to_owned()).or_insert_with(|| files.clone());
-        }
+        pool.environment.entry("KUBECONFIG".to_owned()).or_insert_with(|| files.clone());
     }
 }
 

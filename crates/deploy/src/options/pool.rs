@@ -188,16 +188,9 @@ impl PoolOptions {
         Ok(definition)
     }
 
-    /// Returns the system of a Kubernetes pool. Omitted options are taken from the `previous` system,
-    /// so that a repeated command does not move the pool to the shell's current context.
-    pub fn kubernetes(&self, previous: Option<&BatchSystem>) -> Result<BatchSystem, CommandError> {
-        let mut options = self.kubernetes.clone();
-        let mut program = self.program.url()?;
-        if let Some(BatchSystem::Kubernetes(previous)) = previous {
-            options = options.or(KubernetesOptions::of(previous));
-            program = program.or_else(|| previous.program.clone());
-        }
-        options.system(program, &self.options)
+    /// Returns the system of a Kubernetes pool.
+    pub fn kubernetes(&self) -> Result<BatchSystem, CommandError> {
+        self.kubernetes.clone().system(self.program.url()?, &self.options)
     }
 
     /// Rejects the options of other systems than `system`, which is `None` if there is no pool.

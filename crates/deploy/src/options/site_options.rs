@@ -1,13 +1,19 @@
 //! The pool and data options that `muster up` and `muster site add` share.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 
+use clap::builder::{PossibleValue, Resettable, TypedValueParser};
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use serde::{Deserialize, Serialize};
 
+use super::kubernetes::KubernetesOptions;
 use super::offered_data::OfferedDataArgs;
+use super::program::ProgramOptions;
+use crate::cluster::batch_system::PoolChoice;
 use crate::options::pool::PoolOptions;
+use crate::step::Step;
 
 // No doc comment: clap would use it as the description of each command.
 #[derive(Args, Debug)]
@@ -18,13 +24,16 @@ pub struct SiteOptions {
     pub pool: PoolOptions,
 }
 
-/// [`SiteOptions`] as the user typed them. Parsing is deferred because paths can only be checked on
-/// the site's host. The arguments are grouped by option, for example `--cores=4` under the key
-/// `--cores`.
+/// [`SiteOptions`] as the user typed them. Parsing is deferred because the site's previous options
+/// are added first, and because paths can only be checked on the site's host. The arguments are
+/// grouped by option, for example `--cores=4` under the key `--cores`.
+///
+/// The user unsets an option with an empty value, or a flag with `=no`. The option then has a key
+/// without arguments.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct GivenOptions {
     named: BTreeMap<String, Vec<String>>,
-    /// The options for the batch system.
+    /// The options for the batch system. One empty argument unsets them.
     batch: Vec<String>,
 }
 
@@ -41,9 +50,21 @@ impl GivenOptions {
         given
     }
 
+    /// Returns the arguments in the form that [`GivenOptions::from_words`] reads.
+    pub fn to_words(&self) -> Vec<String> {
+        let mut words = Vec::from_iter(self.named.values().flatten().cloned());
+        words.extend(self.batch_words());
+        words
+    }
+
+    /// Returns whether there are options for the batch system.
+    pub fn has_batch_options(&self) -> bool {
+        !self.batch.is_empty() && self.batch != [""]
+    }
+
     /// Returns whether any option describes a pool.
     pub fn has_pool_options(&self) -> bool {
-        !self.batch.is_empty()
+        self.has_batch_options()
             || self
                 .named
                 .values()
@@ -60,10 +81,15 @@ impl GivenOptions {
         for first in command.get_arguments() {
             for second in command.get_arg_conflicts_with(first) {
                 for (given, other) in [(first, second), (second, first)] {
-                    if self.named.contains_key(&long_flag(given)) {
+                    if self.named.get(&long_flag(given)).is_some_and(|words| !words.is_empty()) {
                         previous.named.remove(&long_flag(other));
                     }
                 }
+            }
+        }
+        for (option, derived) in DERIVED_OPTIONS {
+            if self.named.contains_key(option) {
+                previous.named.remove(derived);
             }
         }
         previous.named.append(&mut self.named);
@@ -73,27 +99,77 @@ impl GivenOptions {
         previous
     }
 
+    /// Removes the options that do not apply once the pool has moved to another `system`. All other
+    /// options stay, so a new kind of protection is kept without being listed here.
+    #[must_use]
+    pub fn moved_to(mut self, system: PoolChoice) -> GivenOptions {
+        self.batch.clear();
+        let specific = ProgramOptions::augment_args(KubernetesOptions::augment_args(Command::new("")));
+        for option in specific.get_arguments() {
+            self.named.remove(&long_flag(option));
+        }
+        if system.system().is_none_or(|system| system.node_variable().is_none()) {
+            self.named.remove("--nodes");
+        }
+        if system == PoolChoice::Local {
+            self.named.retain(|option, _| !CLUSTER_SIZES.contains(&option.as_str()));
+        } else if system == PoolChoice::None {
+            self.named.retain(|_, words| words.iter().all(|word| OfferedDataArgs::is_data_argument(word)));
+        }
+        self
+    }
+
+    /// Returns how the pool options differ from the `previous` options, if they do.
+    pub fn pool_changes_since(&self, previous: &GivenOptions) -> Option<Step> {
+        let added = self.pool_words_missing_from(previous);
+        let removed = previous.pool_words_missing_from(self);
+        (!added.is_empty() || !removed.is_empty()).then_some(Step::OptionsChanged { added, removed })
+    }
+
     /// Parses the options on this host.
     pub fn parse(&self) -> Result<SiteOptions, clap::Error> {
-        let separator = "--".to_owned();
-        let arguments = self.named.values().flatten().chain([&separator]).chain(&self.batch);
-        SiteOptions::from_arg_matches(&parser().try_get_matches_from(arguments)?)
+        SiteOptions::from_arg_matches(&parser().try_get_matches_from(self.to_words())?)
+    }
+
+    fn pool_words_missing_from(&self, other: &GivenOptions) -> Vec<String> {
+        let mut words = Vec::from_iter(self.named.values().flatten().cloned());
+        words.retain(|word| {
+            !OfferedDataArgs::is_data_argument(word)
+                && !other.named.values().any(|others| others.contains(word))
+        });
+        if self.batch != other.batch {
+            words.extend(self.batch_words());
+        }
+        words
+    }
+
+    fn batch_words(&self) -> Vec<String> {
+        if self.has_batch_options() {
+            [&["--".to_owned()], &self.batch[..]].concat()
+        } else {
+            Vec::new()
+        }
     }
 }
 
 impl Args for GivenOptions {
     fn augment_args(command: Command) -> Command {
-        // Rename the pool's `--address`, because `site add` uses that name for the master's
-        // address.
-        let options = parser().mut_arg("address", |option| option.long("pool-address"));
-        command.args(options.get_arguments().cloned().map(|option| {
-            // These options take paths on the site's host, so do not validate them here.
-            if ["data", "writable_data", "allow_read", "allow_write"]
-                .contains(&option.get_id().as_str())
-            {
+        command.args(parser().get_arguments().cloned().map(|option| {
+            // The relations between options are checked once the previous options have been added.
+            let option = option.requires(Resettable::Reset).conflicts_with(Resettable::Reset);
+            if !option.get_action().takes_values() {
+                option
+                    .action(ArgAction::Set)
+                    .num_args(0..=1)
+                    .require_equals(true)
+                    .value_name("yes|no")
+                    .value_parser(["yes", "no", ""])
+                    .hide_possible_values(true)
+                    .default_missing_value("yes")
+            } else if option.is_positional() || PATH_OPTIONS.contains(&option.get_id().as_str()) {
                 option.value_parser(clap::value_parser!(String))
             } else {
-                option
+                option.clone().value_parser(ValueOrEmpty(option))
             }
         }))
     }
@@ -112,7 +188,7 @@ impl FromArgMatches for GivenOptions {
             if matches.value_source(id) != Some(ValueSource::CommandLine) {
                 continue;
             }
-            let values = matches
+            let mut values = matches
                 .get_raw(id)
                 .into_iter()
                 .flatten()
@@ -120,11 +196,12 @@ impl FromArgMatches for GivenOptions {
             if option.is_positional() {
                 given.batch.extend(values);
             } else if option.get_action().takes_values() {
-                given
-                    .named
-                    .insert(name.clone(), values.map(|value| format!("{name}={value}")).collect());
+                let values = values.filter(|value| !value.is_empty());
+                let words = values.map(|value| format!("{name}={value}")).collect();
+                given.named.insert(name, words);
             } else {
-                given.named.insert(name.clone(), vec![name]);
+                let words = values.any(|value| value == "yes").then(|| name.clone());
+                given.named.insert(name, Vec::from_iter(words));
             }
         }
         Ok(given)
@@ -136,38 +213,45 @@ impl FromArgMatches for GivenOptions {
     }
 }
 
-/// Gives a command access to its site options as unparsed text. This type declares no arguments, so
-/// the command must also declare [`SiteOptions`].
-#[derive(Debug)]
-pub struct AsGiven(pub GivenOptions);
+/// Accepts the values that an option accepts, and also the empty value that unsets the option.
+#[derive(Clone)]
+struct ValueOrEmpty(Arg);
 
-impl Args for AsGiven {
-    fn augment_args(command: Command) -> Command {
-        command
+impl TypedValueParser for ValueOrEmpty {
+    type Value = ();
+
+    fn parse_ref(&self, _: &Command, given: Option<&Arg>, value: &OsStr) -> Result<(), clap::Error> {
+        if value.is_empty() {
+            return Ok(());
+        }
+        // clap runs an option's value parser only as part of a command. The command that the user
+        // typed may have renamed the option.
+        let option = given.unwrap_or(&self.0).clone().value_parser(self.0.get_value_parser().clone());
+        let argument = [long_flag(&option).as_ref(), value].join(OsStr::new("="));
+        Command::new("muster").no_binary_name(true).arg(option).try_get_matches_from([argument]).map(drop)
     }
 
-    fn augment_args_for_update(command: Command) -> Command {
-        command
-    }
-}
-
-impl FromArgMatches for AsGiven {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<AsGiven, clap::Error> {
-        GivenOptions::from_arg_matches(matches).map(AsGiven)
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        self.0.update_from_arg_matches(matches)
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        self.0.get_value_parser().possible_values()
     }
 }
 
 fn parser() -> Command {
-    SiteOptions::augment_args(Command::new("muster site add").no_binary_name(true))
+    SiteOptions::augment_args(Command::new("muster").no_binary_name(true))
 }
 
 fn long_flag(option: &Arg) -> String {
     format!("--{}", option.get_long().unwrap_or_default())
 }
+
+/// The IDs of the options that take paths on the site's host, which cannot be checked elsewhere.
+const PATH_OPTIONS: [&str; 4] = ["data", "writable_data", "allow_read", "allow_write"];
+/// Pairs of an option and another option that a pool derives from it and stores.
+const DERIVED_OPTIONS: [(&str, &str); 2] =
+    [("--for-me", "--for"), ("--program-url", "--program-sha256")];
+/// The options whose values for a cluster would overload the host of a local pool.
+const CLUSTER_SIZES: [&str; 6] =
+    ["--min-workers", "--max-workers", "--cores", "--memory", "--gpus", "--disk"];
 
 #[cfg(test)]
 mod tests {
@@ -244,6 +328,20 @@ mod tests {
 
         assert_eq!(arguments, KUBERNETES_OPTIONS);
         assert!(GivenOptions::from_words(arguments).parse().is_ok());
+    }
+
+    #[test]
+    fn every_option_can_be_unset() {
+        let command = GivenOptions::augment_args(Command::new("up"));
+        for option in parser().get_arguments().filter(|option| !option.is_positional()) {
+            let name = long_flag(option);
+            let matches = command.clone().get_matches_from(["up", &format!("{name}="), "--", ""]);
+            let given = GivenOptions::from_arg_matches(&matches).unwrap();
+
+            let merged = given.or(options_from(&format!("{name}=1 -- -A bio")));
+
+            assert!(merged.to_words().is_empty(), "{name}");
+        }
     }
 
     #[test]

@@ -24,7 +24,8 @@ use super::ssh::{Forward, Ssh};
 use super::ssh_log::SshLog;
 use super::{keys, login, removal, repair, supervision};
 use crate::cluster::daemon::Daemon;
-use crate::cluster::joined_site;
+use crate::cluster::kept_options;
+use crate::cluster::site_plan::SiteKind;
 use crate::joining::{JoinError, join_with_free_name};
 use crate::notice::{Notice, notify};
 use crate::pool_site::Site;
@@ -178,7 +179,7 @@ fn check(
 ) -> Result<Vec<Listening>, CommandError> {
     keys::check_federation(site, &wanted.federation)?;
     adopt_processes(site)?;
-    joined_site::plan(site, wanted.pool, &wanted.options)?;
+    kept_options::plan(site, SiteKind::Joined, wanted.pool, &wanted.options)?;
     let mut ports = Vec::new();
     for (option, is_requested, daemon) in [
         ("--replica", wanted.has_replica, Daemon::catalog()?),
@@ -273,7 +274,7 @@ fn set_up(site: &Site, wanted: &Wanted) -> Result<Vec<Step>, CommandError> {
     }
     removal::cancel_drain(site)?;
     steps.extend(crate::cluster::reserves::set_default_rule(site)?);
-    steps.extend(joined_site::plan(site, wanted.pool, &wanted.options)?.apply(
+    steps.extend(kept_options::plan(site, SiteKind::Joined, wanted.pool, &wanted.options)?.apply(
         manager,
         Some(project),
         None,

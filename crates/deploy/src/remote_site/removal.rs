@@ -238,7 +238,7 @@ pub fn remove_services(site: &Site) -> Result<Vec<Step>, CommandError> {
 /// The last step of a removal. Removes the catalog replica, and also the keys if only this site
 /// uses them.
 pub fn remove_replica_and_keys(site: &Site) -> Result<Vec<Step>, CommandError> {
-    crate::cluster::joined_site::forget(site)?;
+    crate::cluster::kept_options::forget(site)?;
     let catalog = Daemon::catalog()?;
     let mut steps = Vec::new();
     if has_role(site, Role::Catalog) && catalog.installed.is_some() {

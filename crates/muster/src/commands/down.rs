@@ -7,7 +7,7 @@ use clap::Args;
 use muster_deploy::cluster::batch_system::PoolChoice;
 use muster_deploy::cluster::daemon::{Daemon, with_listen_option};
 use muster_deploy::cluster::site_plan::{SiteKind, has_custom_options};
-use muster_deploy::cluster::{account, joined_site, primary, reserves};
+use muster_deploy::cluster::{account, kept_options, primary, reserves};
 use muster_deploy::options::offered_data::OfferedDataArgs;
 use muster_deploy::options::pool_words::{pool_add_arguments, pool_arguments};
 use muster_deploy::pool_site::{Site, remove_pools};
@@ -65,9 +65,7 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     if remote_master != RemoteMaster::KeepsRunning {
         reserves::withdraw_from_sites(&master)?;
     }
-    if kind == SiteKind::Joined {
-        joined_site::remember(&site)?;
-    }
+    kept_options::remember(&site, kind)?;
     for pool in remove_pools(&site, &PoolDir::all(&site.pools_dir()))? {
         print(&format!("pool {pool} is removed; it has no jobs any more\n"))?;
     }

@@ -8,8 +8,8 @@ use clap::Args;
 use muster_deploy::cluster::batch_system::PoolChoice;
 use muster_deploy::cluster::daemon::{Daemon, start_catalog};
 use muster_deploy::cluster::site_plan::{SiteKind, SitePlan};
-use muster_deploy::cluster::{ClusterError, account, joined_site, primary};
-use muster_deploy::options::site_options::{AsGiven, SiteOptions};
+use muster_deploy::cluster::{ClusterError, account, kept_options, primary};
+use muster_deploy::options::site_options::GivenOptions;
 use muster_deploy::pool_site::Site;
 use muster_deploy::services::{self, Manager};
 use muster_deploy::step::Step;
@@ -31,20 +31,21 @@ use crate::output::{print, print_steps, wait_for};
 /// worker runs on this host. Repeat the command to change the pool, or after a reboot or upgrade.
 /// Sites added with `muster site add` are restarted too. A tunnel that needs a login prompts you.
 /// `muster down` stops everything.
+///
+/// Options that you omit keep their values, also after `muster down`. To unset an option, give it
+/// an empty value, as in `--prolog=`. `--confine=no` turns a flag off, and `-- ''` removes the
+/// options for the batch system.
 #[derive(Args, Debug)]
 pub struct UpArgs {
     /// Name of the project, its site and its pool
     #[arg(value_parser = parse_name)]
     name: String,
-    /// Where to start workers [default: the batch system detected on this host, otherwise local]
+    /// Where to start workers [default: as before, or the batch system detected on this host, or
+    /// local]
     #[arg(long = "pool", value_name = "SYSTEM", value_enum)]
     system: Option<PoolChoice>,
-    // `given` holds the same arguments as `options`, but as unparsed text. It must come first,
-    // because clap consumes the arguments when it parses `options`.
     #[command(flatten)]
-    given: AsGiven,
-    #[command(flatten)]
-    options: SiteOptions,
+    options: GivenOptions,
 }
 
 /// Starts the project's missing services and updates those whose settings have changed.
@@ -52,9 +53,10 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     muster_deploy::services::environment::warn_of_fatal_limits();
     let name = &args.name;
     let choice = args.system.unwrap_or(PoolChoice::Auto);
+    let plan_site = |kind| kept_options::plan(&Site::named(name)?, kind, choice, &args.options);
     // This account has joined as a remote site, and the master runs elsewhere.
     if account::is_joined_site_only(name)? {
-        return up_without_master(&joined_site::plan(&Site::named(name)?, choice, &args.given.0)?);
+        return up_without_master(&plan_site(SiteKind::Joined)?);
     }
     // "home" is the site name in a master's certificate.
     account::may_run(Role::Master, "home").map_err(ClusterError::MayNotRunMaster)?;
@@ -65,7 +67,7 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     // An account that may not run a foreman starts only the master.
     let has_site = account::may_run(Role::Foreman, name).is_ok();
     let site = has_site
-        .then(|| SitePlan::new(name, SiteKind::OfProject, choice, &args.options))
+        .then(|| plan_site(SiteKind::OfProject))
         .transpose()?;
     let service_manager = Manager::find_persistent();
     prepare_catalog(name, service_manager)?;
@@ -170,23 +172,3 @@ fn describe_next_steps(name: &str, not_ready: &[String], pool: Option<&Definitio
 /// How long to wait for the primary master to answer. Long enough for the catalog to elect a
 /// leader, and then for a standby master to take over.
 const PRIMARY_TIMEOUT: Span = Span::secs(30);
-
-#[cfg(test)]
-mod tests {
-    use clap::{Command, FromArgMatches as _};
-
-    use super::*;
-
-    #[test]
-    fn pool_options_are_captured_as_given() {
-        let matches = UpArgs::augment_args(Command::new("up")).get_matches_from([
-            "up",
-            "b",
-            "--max-workers=5",
-        ]);
-
-        let args = UpArgs::from_arg_matches(&matches).expect("valid options");
-
-        assert!(args.given.0.has_pool_options());
-    }
-}

@@ -38,6 +38,12 @@ fn describe(step: Step) -> String {
             "data     no longer offered: {}; to keep it, give it together with the new options",
             shell_quote(&options)
         ),
+        Step::OptionsChanged { added, removed } => {
+            let lists = [("now", added), ("no longer", removed)];
+            let lists = lists.iter().filter(|(_, options)| !options.is_empty());
+            let parts = lists.map(|(label, options)| format!("{label} {}", shell_quote(options)));
+            format!("options  {}", Vec::from_iter(parts).join("; "))
+        }
         Step::Pool { change, description, before } => {
             let state = match change {
                 PoolChangeKind::New => "added",

@@ -117,7 +117,7 @@ impl AddArgs {
         let system = match (BatchSystem::named(&self.system), self.system.as_str()) {
             (Some(system), _) => system,
             (None, "ec2") => BatchSystem::Ec2(self.ec2.settings(&self.pool.program)?),
-            (None, "kubernetes" | "k8s") => self.pool.kubernetes(None)?,
+            (None, "kubernetes" | "k8s") => self.pool.kubernetes()?,
             (None, "ssh") if self.hosts.is_empty() => {
                 let message = "ssh needs hosts: muster pool add ssh node1 node2";
                 return Err(PoolError::BadOption(message.to_owned()).into());

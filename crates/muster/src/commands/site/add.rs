@@ -36,8 +36,12 @@ use crate::output::{describe_steps, print, print_steps, wait_for};
 ///
 /// You only need to log in once. The pool and data options are the same as for `muster up`, but
 /// their paths refer to the remote host. Repeat the command to change, repair or upgrade the site;
-/// options that you omit keep their values.
+/// options that you omit keep their values. To unset an option, give it an empty value, as in
+/// `--prolog=`. `--confine=no` turns a flag off, and `-- ''` removes the options for the batch
+/// system.
 #[derive(Args, Debug)]
+// Rename the pool's `--address`, because this command uses that name for the master's address.
+#[command(mut_arg("address", |option| option.long("pool-address")))]
 pub struct AddArgs {
     /// Name of the site
     #[arg(value_name = "SITE", value_parser = parse_name)]
