@@ -87,7 +87,7 @@ impl Processes {
     pub async fn serve_web(&self) -> Result<String, CommandError> {
         let to_error = |error| FileError::new("the address of the live page", error);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(to_error)?;
-        let access = Access::new("demo", listener.local_addr().map_err(to_error)?, None)?;
+        let access = Access::new(listener.local_addr().map_err(to_error)?, None)?;
         let link = access.link();
         let replicas = self.catalog.addresses.clone();
         let masters = MasterLocation {
