@@ -145,7 +145,8 @@ fn up_keeps_data_options_until_they_are_replaced() {
 #[test]
 fn up_keeps_omitted_options_until_they_are_unset() {
     let host = host(&SLURM);
-    let line = "up lab --address 127.0.0.1 --confine --for owner --prolog true --data d=. -- -p short";
+    let line =
+        "up lab --address 127.0.0.1 --confine --for owner --prolog true --data d=. -- -p short";
     host.run(line).ended_with(0);
 
     let resized = host.run("up lab --max-workers 3 --allow-read /usr").ended_with(0);
@@ -167,7 +168,8 @@ fn up_keeps_omitted_options_until_they_are_unset() {
 #[test]
 fn protections_outlast_down_no_pool_and_another_system() {
     let host = host(&SLURM);
-    let line = "up lab --address 127.0.0.1 --confine --for owner --max-workers 9 --data d=. -- -p short";
+    let line =
+        "up lab --address 127.0.0.1 --confine --for owner --max-workers 9 --data d=. -- -p short";
     host.run(line).ended_with(0);
 
     host.run("down").ended_with(0);

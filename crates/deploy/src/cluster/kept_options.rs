@@ -37,8 +37,11 @@ pub fn plan(
             choice = previous_system;
         }
     }
-    let kept =
-        if choice == previous_system { previous.clone() } else { previous.clone().moved_to(choice) };
+    let kept = if choice == previous_system {
+        previous.clone()
+    } else {
+        previous.clone().moved_to(choice)
+    };
     let options = given.clone().or(kept).parse().map_err(|error| usage_error(&error))?;
     let mut plan = SitePlan::new(&site.name, kind, choice, &options)?;
     if plan.pool().is_none() && given.has_pool_options() {

@@ -102,7 +102,15 @@ impl SitePlan {
             }
             data = OfferedDataArgs::data_arguments_in(foreman.arguments());
         }
-        let mut plan = SitePlan { site, kind, choice, foreman, data_arguments: data, pool: None, option_changes: None };
+        let mut plan = SitePlan {
+            site,
+            kind,
+            choice,
+            foreman,
+            data_arguments: data,
+            pool: None,
+            option_changes: None,
+        };
         plan.pool = plan.plan_pool(options)?;
         Ok(plan)
     }

@@ -104,7 +104,8 @@ impl GivenOptions {
     #[must_use]
     pub fn moved_to(mut self, system: PoolChoice) -> GivenOptions {
         self.batch.clear();
-        let specific = ProgramOptions::augment_args(KubernetesOptions::augment_args(Command::new("")));
+        let specific =
+            ProgramOptions::augment_args(KubernetesOptions::augment_args(Command::new("")));
         for option in specific.get_arguments() {
             self.named.remove(&long_flag(option));
         }
@@ -114,7 +115,9 @@ impl GivenOptions {
         if system == PoolChoice::Local {
             self.named.retain(|option, _| !CLUSTER_SIZES.contains(&option.as_str()));
         } else if system == PoolChoice::None {
-            self.named.retain(|_, words| words.iter().all(|word| OfferedDataArgs::is_data_argument(word)));
+            self.named.retain(|_, words| {
+                words.iter().all(|word| OfferedDataArgs::is_data_argument(word))
+            });
         }
         self
     }
@@ -123,7 +126,8 @@ impl GivenOptions {
     pub fn pool_changes_since(&self, previous: &GivenOptions) -> Option<Step> {
         let added = self.pool_words_missing_from(previous);
         let removed = previous.pool_words_missing_from(self);
-        (!added.is_empty() || !removed.is_empty()).then_some(Step::OptionsChanged { added, removed })
+        (!added.is_empty() || !removed.is_empty())
+            .then_some(Step::OptionsChanged { added, removed })
     }
 
     /// Parses the options on this host.
@@ -220,15 +224,25 @@ struct ValueOrEmpty(Arg);
 impl TypedValueParser for ValueOrEmpty {
     type Value = ();
 
-    fn parse_ref(&self, _: &Command, given: Option<&Arg>, value: &OsStr) -> Result<(), clap::Error> {
+    fn parse_ref(
+        &self,
+        _: &Command,
+        given: Option<&Arg>,
+        value: &OsStr,
+    ) -> Result<(), clap::Error> {
         if value.is_empty() {
             return Ok(());
         }
         // clap runs an option's value parser only as part of a command. The command that the user
         // typed may have renamed the option.
-        let option = given.unwrap_or(&self.0).clone().value_parser(self.0.get_value_parser().clone());
+        let option =
+            given.unwrap_or(&self.0).clone().value_parser(self.0.get_value_parser().clone());
         let argument = [long_flag(&option).as_ref(), value].join(OsStr::new("="));
-        Command::new("muster").no_binary_name(true).arg(option).try_get_matches_from([argument]).map(drop)
+        Command::new("muster")
+            .no_binary_name(true)
+            .arg(option)
+            .try_get_matches_from([argument])
+            .map(drop)
     }
 
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {

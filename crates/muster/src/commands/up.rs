@@ -66,9 +66,7 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     }
     // An account that may not run a foreman starts only the master.
     let has_site = account::may_run(Role::Foreman, name).is_ok();
-    let site = has_site
-        .then(|| plan_site(SiteKind::OfProject))
-        .transpose()?;
+    let site = has_site.then(|| plan_site(SiteKind::OfProject)).transpose()?;
     let service_manager = Manager::find_persistent();
     prepare_catalog(name, service_manager)?;
     // If this host was just restored from a backup, take over from the host that it replaces.
