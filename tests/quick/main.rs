@@ -8,6 +8,7 @@ mod exec;
 mod formats;
 mod modes;
 mod overwrite_rules;
+mod private_state;
 mod refused_syntax;
 mod reports;
 mod result_origins;

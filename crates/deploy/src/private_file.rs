@@ -19,9 +19,14 @@ pub fn write(path: &Path, value: &impl Serialize) -> Result<(), FileError> {
         .map_err(|source| FileError::new(path, source))
 }
 
-/// Atomically replaces a file with `text`. The file gets mode 600.
+/// Like [`replace`], and makes the file's directory private.
 pub fn write_text(path: &Path, text: &str) -> io::Result<()> {
     path.parent().map(dirs::create_private).transpose()?;
+    replace(path, text)
+}
+
+/// Atomically replaces a file with `text`. The file gets mode 600.
+pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
     write_file(path, Durability::Synced, |file| {
         file.set_permissions(Permissions::from_mode(0o600))?;
         file.write_all(text.as_bytes())

@@ -200,6 +200,6 @@ fn catalog_location() -> MasterLocation {
 }
 
 /// Returns the file in which `restore` saves the work that `finish` still has to do.
-fn pending_file() -> Result<PathBuf, dirs::NoHome> {
+fn pending_file() -> Result<PathBuf, dirs::DirError> {
     Ok(dirs::state()?.join("restored-deployment.json"))
 }

@@ -8,8 +8,8 @@
 //! Workers on this host need no such proof, so their marker can be on any disk. It then has an
 //! entry that names this host and the directory's device.
 
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{env, io};
 
@@ -110,7 +110,7 @@ impl DirectoryMarker {
         };
         let mut last_error = io::Error::from(io::ErrorKind::CrossesDevices);
         for path in bases.map(|base| base.join(&name)) {
-            match DirBuilder::new().recursive(true).mode(0o700).create(&path) {
+            match dirs::create_private(&path) {
                 Ok(()) => {
                     let in_place = in_place_settings(&directory, metadata.ino(), &path);
                     return Ok((DirectoryMarker { path, lifetime }, in_place));

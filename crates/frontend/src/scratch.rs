@@ -1,9 +1,8 @@
 //! Scratch directories that are removed when their process exits. If the process is killed, a later
 //! process removes them.
 
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -39,7 +38,6 @@ impl Scratch {
     /// # Errors
     /// Fails if `base` cannot be used.
     pub fn create(base: &Path, cleanup: Cleanup) -> io::Result<Scratch> {
-        create_private_dir(base)?;
         match cleanup {
             Cleanup::Remove => remove_abandoned(base),
             Cleanup::Keep => {}
@@ -49,7 +47,7 @@ impl Scratch {
         // Other processes remove unlocked directories as abandoned, so use a temporary name until
         // the directory is locked.
         let temp_path = base.join(format!("{TEMP_PREFIX}{name}"));
-        create_private_dir(&temp_path)?;
+        dirs::create_private(&temp_path)?;
         let lock = DirLock::acquire(&temp_path).map_err(io::Error::other)?;
         let path = base.join(name);
         fs::rename(&temp_path, &path)?;
@@ -61,7 +59,7 @@ impl Scratch {
     /// # Errors
     /// Fails if the directory cannot be used, or another process has locked it.
     pub fn open(path: &Path) -> io::Result<Scratch> {
-        create_private_dir(path)?;
+        dirs::create_private(path)?;
         let lock = DirLock::acquire(path).map_err(io::Error::other)?;
         Ok(Scratch { path: path.to_owned(), cleanup: Cleanup::Keep, lock: Some(lock) })
     }
@@ -76,7 +74,7 @@ impl Scratch {
     /// Fails if the directory cannot be created.
     pub fn create_dir(&self, name: &str) -> io::Result<PathBuf> {
         let path = self.path.join(name);
-        create_private_dir(&path)?;
+        dirs::create_private(&path)?;
         Ok(path)
     }
 }
@@ -113,10 +111,6 @@ impl Drop for Scratch {
             }
         }
     }
-}
-
-fn create_private_dir(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
 /// Removes the unlocked scratch directories in `base`. A recent directory that still has its
@@ -183,7 +177,7 @@ mod tests {
         let never_started = base.path().join(format!("{TEMP_PREFIX}1000000000000-1-2"));
         let foreign = base.path().join("2026-12-28");
         for path in [&killed, &starting, &never_started, &foreign] {
-            create_private_dir(&path.join("within")).unwrap();
+            dirs::create_private(&path.join("within")).unwrap();
         }
         let next = Scratch::create(base.path(), Cleanup::Remove).unwrap();
         assert!(in_use.path().is_dir() && next.path().is_dir());

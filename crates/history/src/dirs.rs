@@ -12,7 +12,7 @@ pub use muster_store::create_private;
 
 /// Returns the key directory: the selected site's, or else `MUSTER_KEYS`, or else
 /// `$XDG_CONFIG_HOME/muster`.
-pub fn keys() -> Result<PathBuf, NoHome> {
+pub fn keys() -> Result<PathBuf, DirError> {
     match SELECTED_KEYS.get().cloned().or_else(|| path_from_env("MUSTER_KEYS")) {
         Some(keys) => Ok(keys),
         None => default_keys(),
@@ -27,20 +27,24 @@ pub fn select_keys(dir: PathBuf) {
 static SELECTED_KEYS: OnceLock<PathBuf> = OnceLock::new();
 
 /// Returns the default key directory, ignoring `MUSTER_KEYS`.
-pub fn default_keys() -> Result<PathBuf, NoHome> {
+pub fn default_keys() -> Result<PathBuf, DirError> {
     Ok(base("XDG_CONFIG_HOME", ".config")?.join("muster"))
 }
 
 /// Returns the directory for persistent state: `MUSTER_STATE`, or else `$XDG_STATE_HOME/muster`.
-pub fn state() -> Result<PathBuf, NoHome> {
-    match path_from_env("MUSTER_STATE") {
-        Some(state) => Ok(state),
-        None => default_state(),
+/// An existing directory is made private. A missing directory is left to [`create_private`], so that
+/// a command that only reads creates nothing.
+pub fn state() -> Result<PathBuf, DirError> {
+    let state = path_from_env("MUSTER_STATE").map_or_else(default_state, Ok)?;
+    if state.is_dir() {
+        create_private(&state)
+            .map_err(|source| DirError::NotPrivate(FileError::new(&state, source)))?;
     }
+    Ok(state)
 }
 
 /// Returns the default state directory, ignoring `MUSTER_STATE`.
-pub fn default_state() -> Result<PathBuf, NoHome> {
+pub fn default_state() -> Result<PathBuf, DirError> {
     Ok(base("XDG_STATE_HOME", ".local/state")?.join("muster"))
 }
 
@@ -107,12 +111,16 @@ pub fn forget_digests() {
     }
 }
 
-/// `HOME` is not set.
+/// The reason why the user has no state or key directory.
 #[derive(Debug, thiserror::Error)]
-#[error("there is no home directory: set HOME, or MUSTER_KEYS and MUSTER_STATE")]
-pub struct NoHome;
+pub enum DirError {
+    #[error("there is no home directory: set HOME, or MUSTER_KEYS and MUSTER_STATE")]
+    NoHome,
+    #[error("{0} (MUSTER_STATE chooses the state directory)")]
+    NotPrivate(FileError),
+}
 
-impl Diagnostic for NoHome {
+impl Diagnostic for DirError {
     fn code(&self) -> &'static str {
         "MU0101"
     }
@@ -120,11 +128,11 @@ impl Diagnostic for NoHome {
 
 /// Returns the XDG directory in `variable`, or `below_home` in the home directory. Relative values
 /// are ignored, as the specification requires.
-fn base(variable: &str, below_home: &str) -> Result<PathBuf, NoHome> {
+fn base(variable: &str, below_home: &str) -> Result<PathBuf, DirError> {
     if let Some(base) = path_from_env(variable).filter(|base| base.is_absolute()) {
         return Ok(base);
     }
-    let home = path_from_env("HOME").ok_or(NoHome)?;
+    let home = path_from_env("HOME").ok_or(DirError::NoHome)?;
     Ok(home.join(below_home))
 }
 

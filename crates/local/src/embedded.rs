@@ -8,10 +8,8 @@
 //!
 //! The caller is responsible for removing the directory.
 
-use std::fs::DirBuilder;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -374,10 +372,7 @@ pub(super) fn worker_name(n: u32) -> String {
 }
 
 fn create_private_dir(dir: &Path) -> Result<(), EmbeddedError> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(dir)
+    muster_store::create_private(dir)
         .map_err(|source| EmbeddedError::Directory { path: dir.to_owned(), source })
 }
 

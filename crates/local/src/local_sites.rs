@@ -76,7 +76,7 @@ impl LocalSites {
     /// # Errors
     /// Fails if the child process does not start. Its log is `sites.log` in its directory.
     pub fn start(plan: LocalSitesPlan) -> io::Result<LocalSites> {
-        fs::create_dir_all(&plan.dir)?;
+        muster_store::create_private(&plan.dir)?;
         let control = Arc::new(Control::default());
         let thread_control = Arc::clone(&control);
         let (started_sender, started_receiver) = mpsc::sync_channel(1);

@@ -1,9 +1,7 @@
 //! Chooses where a worker keeps its cache and sandboxes when `--state-dir` is not given.
 
-use std::fs::{self, DirBuilder};
-use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use muster_deploy::task_protection::batch_job_state_dir;
 use muster_frontend::scratch::{Cleanup, Scratch};
@@ -87,8 +85,7 @@ pub fn lock_unused_state_dir() -> Result<(PathBuf, DirLock), CommandError> {
     for n in 1..=WORKERS_PER_HOST_MAX {
         let dir = workers.join(format!("{host}-{n}"));
         migrate_legacy_dir(&workers.join(n.to_string()), &dir);
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
-        created.map_err(|source| FileError::new(&dir, source))?;
+        dirs::create_private(&dir).map_err(|source| FileError::new(&dir, source))?;
         if let Ok(lock) = DirLock::acquire(&dir) {
             return Ok((dir, lock));
         }

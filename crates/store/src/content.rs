@@ -82,7 +82,9 @@ pub use writer::Writer;
 
 use crate::dirfd::{DirFd, Removed};
 use crate::{Durability, FileSystem};
-use directory::{IfAbsent, StoreDirectory, create_private};
+use directory::{IfAbsent, StoreDirectory};
+
+use crate::private_dir::create_missing;
 use full_disk::FullDiskTime;
 use tree_hasher::{TreeHash, TreeHasher};
 use user_attributes::{AttributeSeal, attribute_seal};
@@ -127,7 +129,7 @@ impl ContentStore {
     /// # Errors
     /// Fails if the directories cannot be created, or are symbolic links.
     pub fn open(dir: &Path) -> Result<Self, ContentError> {
-        create_private(dir)?;
+        create_missing(dir)?;
         let store = Self::new(dir, dir, IfAbsent::Create)?;
         store.create_subdirectories()?;
         Ok(store)
@@ -176,7 +178,7 @@ impl ContentStore {
         let objects = [FileUse::Data, FileUse::Program].map(|usage| self.objects(usage));
         let others = [self.proof_dir(), self.temp_dir(), self.partial_dir()];
         for dir in objects.into_iter().chain(others) {
-            create_private(&dir)?;
+            create_missing(&dir)?;
             // Reject a symbolic link, which would let the store modify files elsewhere.
             DirFd::open(&dir)?;
         }

@@ -16,9 +16,9 @@
 //!   task must be able to modify.
 //! - A master's files are never linked.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, Timespec, Timestamps, UTIME_NOW, flock, futimens};
@@ -125,7 +125,7 @@ impl HostShare {
         name: &str,
         owner: StoreOwner,
     ) -> io::Result<Self> {
-        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        crate::private_dir::create_missing(dir)?;
         check_private(dir)?;
         let entry = dir.join(format!("{}{name}", owner.registration_prefix()));
         let target = fs::canonicalize(store.root())?;
@@ -157,7 +157,7 @@ impl HostShare {
     /// # Errors
     /// Fails if the directory cannot be created.
     pub fn create_temporary(dir: &Path) -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        crate::private_dir::create_missing(dir)?;
         File::create(dir.join(TEMPORARY_MARK)).map(drop)
     }
 
@@ -519,7 +519,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = ContentStore::open(&dir.path().join("a")).unwrap();
         let open = dir.path().join("open");
-        DirBuilder::new().mode(0o777).create(&open).unwrap();
+        fs::create_dir(&open).unwrap();
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
         fs::set_permissions(&open, mode).unwrap();
         assert!(HostShare::register(&open, &store, "a", StoreOwner::Master).is_err());

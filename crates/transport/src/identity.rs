@@ -81,7 +81,7 @@ impl Authority {
     /// it is missing.
     ///
     /// # Errors
-    /// Fails if the directory or the key is accessible to others, belongs to another user or is
+    /// Fails if the directory cannot be made private, if the key is accessible to others or is
     /// damaged, or if this host has joined another user's federation. Also fails on an IO error.
     pub fn open_or_create(dir: &Path) -> Result<Authority, IdentityError> {
         key_files::ensure_private_dir(dir)?;
@@ -356,7 +356,7 @@ pub enum IdentityError {
         #[source]
         source: io::Error,
     },
-    /// Others can access a directory or file that holds a key.
+    /// Others can access a file that holds a key.
     #[error(
         "{} is accessible to other users (mode {mode:04o}), so its key is not a secret; if no \
          other user has copied it, run: chmod go-rwx {}",
@@ -367,7 +367,7 @@ pub enum IdentityError {
         /// The file's permission bits.
         mode: u32,
     },
-    /// A directory or file that holds a key belongs to another user.
+    /// A file that holds a key belongs to another user.
     #[error("{} belongs to another user; choose a directory of your own", path.display())]
     NotYours { path: PathBuf },
     /// A file is damaged.

@@ -3,7 +3,6 @@
 //! Unless its reserve is withdrawn, a site keeps starting tasks after the master has stopped.
 
 use std::fs;
-use std::os::unix::fs::DirBuilderExt;
 
 use muster_frontend::FileError;
 use muster_frontend::connect::stopped_master::StoppedMaster;
@@ -32,8 +31,7 @@ pub fn set_default_rule(site: &Site) -> Result<Vec<Step>, FileError> {
     }
     // Prepend the rule, because a line appended to the file could end up inside a TOML table.
     let rules = format!("reserve_hours = {DEFAULT_HOURS}\n{rules}");
-    let create_dir = fs::DirBuilder::new().recursive(true).mode(0o700).create(&site.state_dir);
-    create_dir
+    muster_history::dirs::create_private(&site.state_dir)
         .and_then(|()| fs::write(&path, rules))
         .map_err(|source| FileError::new(&path, source))?;
     Ok(vec![Step::ReserveSet { hours: DEFAULT_HOURS, rules: path.display().to_string() }])

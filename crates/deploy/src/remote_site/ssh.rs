@@ -316,7 +316,6 @@ fn own_socket(host: &str) -> io::Result<Sharing> {
 
 fn write_script(path: &Path, text: &str) -> io::Result<()> {
     if !path.exists() {
-        path.parent().map_or(Ok(()), dirs::create_private)?;
         private_file::write_text(path, text)?;
     }
     fs::set_permissions(path, fs::Permissions::from_mode(0o700))

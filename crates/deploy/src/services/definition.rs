@@ -394,7 +394,7 @@ pub fn of_current_keys() -> Result<Vec<ServiceDefinition>, CommandError> {
     Ok(all(None)?.into_iter().filter(ServiceDefinition::has_current_keys).collect())
 }
 
-fn services_dir() -> Result<PathBuf, dirs::NoHome> {
+fn services_dir() -> Result<PathBuf, dirs::DirError> {
     let services = dirs::state()?.join("services");
     Ok(std::path::absolute(&services).unwrap_or(services))
 }

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::{env, fs};
 
 use muster_frontend::FileError;
-use muster_history::dirs::NoHome;
+use muster_history::dirs::DirError;
 use muster_proto::diagnostic::CommandError;
 
 use super::definition::{ServiceDefinition, this_host};
@@ -21,8 +21,9 @@ pub fn is_available() -> bool {
 pub fn enable(definition: &ServiceDefinition) -> Result<(), CommandError> {
     let path = unit_path(definition)?;
     let parent = path.parent().unwrap_or(&path);
-    let write_result =
-        fs::create_dir_all(parent).and_then(|()| fs::write(&path, render_unit(definition)));
+    // The directory is systemd's, so only the file is private.
+    let write_result = fs::create_dir_all(parent)
+        .and_then(|()| crate::private_file::replace(&path, &render_unit(definition)));
     write_result.map_err(|source| FileError::new(&path, source))?;
     run(&["daemon-reload"])?;
     run(&["enable", "--quiet", definition.name()])
@@ -97,7 +98,7 @@ fn unit_path(definition: &ServiceDefinition) -> Result<PathBuf, CommandError> {
     let config = env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
     let config = config.filter(|path| path.is_absolute());
     let home = || env::var_os("HOME").map(|home| PathBuf::from(home).join(".config"));
-    let config = config.or_else(home).ok_or(NoHome)?;
+    let config = config.or_else(home).ok_or(DirError::NoHome)?;
     let file = format!("{}.service", definition.name());
     Ok(config.join("systemd/user").join(file))
 }

@@ -25,7 +25,7 @@ pub fn use_port_forward() {
 }
 
 /// Returns the file at a site that holds the forwarded port.
-pub fn port_file() -> Result<PathBuf, dirs::NoHome> {
+pub fn port_file() -> Result<PathBuf, dirs::DirError> {
     Ok(dirs::state()?.join("tunnel-port"))
 }
 

@@ -29,7 +29,7 @@ impl GeneratedFiles {
             Some(dir) => dir,
             slot => {
                 let data_dir = dirs::data().map_err(|error| io::Error::other(error.to_string()))?;
-                fs::create_dir_all(&data_dir)?;
+                dirs::create_private(&data_dir)?;
                 slot.insert(tempfile::Builder::new().prefix("made-").tempdir_in(data_dir)?)
             }
         };

@@ -23,6 +23,7 @@ impl LocalSandbox {
     pub fn create(job: &WorkflowJob) -> io::Result<LocalSandbox> {
         let current_dir = std::env::current_dir()?;
         let sandbox = tempfile::Builder::new().prefix(NAME_PREFIX).tempdir_in(&current_dir)?;
+        muster_store::create_private(sandbox.path())?;
         for input in &job.inputs {
             let sandbox_path = sandbox.path().join(&input.sandbox_name);
             create_parent_dir(&sandbox_path)?;

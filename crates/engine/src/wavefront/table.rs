@@ -179,6 +179,7 @@ impl CellFunction {
     ) -> Result<Vec<u8>, String> {
         let to_message = |error: std::io::Error| error.to_string();
         let directory = tempfile::tempdir().map_err(to_message)?;
+        muster_store::create_private(directory.path()).map_err(to_message)?;
         let mut arguments = vec![x.to_string().into(), y.to_string().into()];
         // The program gets one file each for the left, lower and diagonal neighbour.
         for (name, value) in ["xfile", "yfile", "dfile"].iter().zip(neighbours) {

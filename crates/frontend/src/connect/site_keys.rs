@@ -38,7 +38,7 @@ pub struct SiteDescription {
 
 impl SiteKeys {
     /// Returns the directory of a site, which may not exist yet.
-    pub fn named(name: &str) -> Result<SiteKeys, dirs::NoHome> {
+    pub fn named(name: &str) -> Result<SiteKeys, dirs::DirError> {
         let root = dirs::state()?.join("sites").join(name);
         Ok(SiteKeys { name: name.to_owned(), root: std::path::absolute(&root).unwrap_or(root) })
     }

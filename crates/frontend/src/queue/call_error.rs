@@ -4,7 +4,7 @@ use std::io;
 
 use muster_describe::library::InvalidTask;
 use muster_describe::task_options::InvalidOption;
-use muster_history::dirs::NoHome;
+use muster_history::dirs::DirError;
 use muster_proto::diagnostic::CommandError;
 use muster_transport::identity::IdentityError;
 
@@ -66,8 +66,8 @@ impl From<InvalidOption> for CallError {
     }
 }
 
-impl From<NoHome> for CallError {
-    fn from(error: NoHome) -> CallError {
+impl From<DirError> for CallError {
+    fn from(error: DirError) -> CallError {
         io::Error::other(error).into()
     }
 }

@@ -116,7 +116,7 @@ impl ResumeNotes {
             {
                 let names = path.components().filter(|part| matches!(part, Component::Normal(_)));
                 let copy = dir.join(PathBuf::from_iter(names));
-                fs::create_dir_all(copy.parent().unwrap_or(&dir))
+                dirs::create_private(copy.parent().unwrap_or(&dir))
                     .and_then(|()| fs::copy(&path, &copy))
                     .map_err(|source| FileError::new(&copy, source))?;
             }

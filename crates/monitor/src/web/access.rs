@@ -59,7 +59,11 @@ impl Access {
     ///
     /// # Errors
     /// Fails if the request is not authorized.
-    pub fn check<'a>(&self, uri: &'a Uri, headers: &HeaderMap) -> Result<Admission<'a>, AccessRefusal> {
+    pub fn check<'a>(
+        &self,
+        uri: &'a Uri,
+        headers: &HeaderMap,
+    ) -> Result<Admission<'a>, AccessRefusal> {
         let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let host = header(HOST).unwrap_or_default();
         let origin = header(ORIGIN).map(|origin| origin.trim_start_matches("http://"));
@@ -182,7 +186,10 @@ mod tests {
         for host in ["evil.example:80", "10.0.0.1:80", ""] {
             assert_eq!(refusal(&local, &[("host", host), BEARER]), alien, "{host}");
         }
-        assert_eq!(refusal(&local, &[LOCAL_HOST, BEARER, ("origin", "http://evil.example")]), alien);
+        assert_eq!(
+            refusal(&local, &[LOCAL_HOST, BEARER, ("origin", "http://evil.example")]),
+            alien
+        );
         assert_eq!(refusal(&access("0.0.0.0:80"), &[("host", "10.0.0.1:80"), BEARER]), None);
     }
 

@@ -126,7 +126,8 @@ impl Server {
                 if let Some(metrics) = self.views.metrics(path, format).await {
                     ok_reply(format.content_type(), metrics)
                 } else if let Some(page) = self.views.page(path, query).await {
-                    let page = live_page(&page.title, root_of(path), page.navigation, page.sections);
+                    let page =
+                        live_page(&page.title, root_of(path), page.navigation, page.sections);
                     ok_reply("text/html; charset=utf-8", page)
                 } else {
                     error_reply(StatusCode::NOT_FOUND, "there is no such page\n")

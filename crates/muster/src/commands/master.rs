@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
-use std::{env, fs, thread};
+use std::{env, thread};
 
 use clap::{Args, Subcommand};
 use muster_deploy::defaults::MASTER_PORT;
@@ -111,7 +111,7 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
     let registration_file = if args.daemon.is_embedded() {
         None
     } else {
-        fs::create_dir_all(&projects_dir)
+        dirs::create_private(&projects_dir)
             .map_err(|source| FileError::new(&projects_dir, source))?;
         if let Err(error) = muster_history::startup_variables::record() {
             tracing::warn!(%error, "cannot record the names of the exported variables");

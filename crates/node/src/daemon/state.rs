@@ -1,10 +1,10 @@
 //! Helpers for the files in a daemon's state directory: its identity, journal, owner and last port.
 
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
@@ -28,12 +28,10 @@ pub(super) const OWNER_FILE: &str = "owner";
 /// Size of one journal segment.
 const SEGMENT_BYTES: u64 = 64 << 20;
 
-/// Creates the state directory, accessible to its owner only.
+/// Calls [`muster_store::create_private`], and converts its error.
 pub(super) fn create_dir(dir: &Path) -> Result<(), DaemonError> {
-    let result = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    result.map_err(|source| DaemonError::State { path: dir.into(), source })?;
-
-    Ok(())
+    muster_store::create_private(dir)
+        .map_err(|source| DaemonError::State { path: dir.into(), source })
 }
 
 /// Warns if a worker's state directory is on a file system mounted `noexec`.

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt as _, chown};
+use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -95,13 +95,7 @@ impl Submitter<'_> {
         let definition = self.definition;
         let name = definition.job_name(number);
         let job_dir = self.job_dir(&name);
-        // A directory that the user has configured cannot be private, because nodes may access it
-        // as another user.
-        let created = match definition.job_dir {
-            Some(_) => fs::create_dir_all(&job_dir),
-            None => create_private(&job_dir),
-        };
-        created.map_err(|source| FileError::new(&job_dir, source))?;
+        self.create_job_dir(&job_dir).map_err(|source| FileError::new(&job_dir, source))?;
         let program = super::program::describe(&definition.system)?;
         let delivery = definition.system.delivery();
         let copy = self.program_copy_path(&program);
@@ -150,6 +144,21 @@ impl Submitter<'_> {
         Ok(prepared)
     }
 
+    fn create_job_dir(&self, job_dir: &Path) -> io::Result<()> {
+        if self.runs_as_nobody() && self.definition.job_dir.is_some() {
+            // The job's directory will belong to `nobody`, who must be able to reach it.
+            fs::create_dir_all(job_dir.parent().unwrap_or(job_dir))?;
+        } else {
+            create_private(&self.dir.job_files_dir(self.definition))?;
+        }
+        if job_dir.is_dir() { Ok(()) } else { create_private(job_dir) }
+    }
+
+    /// Returns whether the job's files must belong to `nobody`, as whom HTCondor runs root's jobs.
+    fn runs_as_nobody(&self) -> bool {
+        self.definition.system == BatchSystem::HtCondor && rustix::process::geteuid().is_root()
+    }
+
     fn write_files(&self, job_dir: &Path, job: &Job, prepared: &PreparedJob) -> io::Result<()> {
         let write =
             |name: &str, text: &str, mode: u32| write_private(&job_dir.join(name), text, mode);
@@ -175,10 +184,7 @@ impl Submitter<'_> {
             let link = job_dir.join("muster");
             fs::remove_file(&link).ok();
             fs::hard_link(&program, &link).or_else(|_| fs::copy(&program, &link).map(drop))?;
-            if self.definition.system == BatchSystem::HtCondor
-                && rustix::process::geteuid().is_root()
-            {
-                // HTCondor runs root's jobs as `nobody`, so give that user the files.
+            if self.runs_as_nobody() {
                 for entry in fs::read_dir(job_dir)? {
                     chown(entry?.path(), Some(NOBODY), None)?;
                 }
@@ -348,7 +354,9 @@ fn copy_program(program: &Path, copy: &Path) -> io::Result<()> {
     }
     if let Some(dir) = copy.parent() {
         // Recreate the directory in case the scratch disk was purged.
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        if !dir.is_dir() {
+            create_private(dir)?;
+        }
     }
     muster_store::publish::write_file(copy, muster_store::Durability::Synced, |file| {
         io::copy(&mut fs::File::open(program)?, file)?;

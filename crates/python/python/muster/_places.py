@@ -22,6 +22,7 @@ def queues() -> Path:
     scratch = _named("MUSTER_SCRATCH")
     if scratch is None:
         return _made(state() / "queues")
+    scratch.mkdir(parents=True, exist_ok=True)
     own = _made(scratch.absolute() / f"muster-{os.geteuid()}")
     if own.is_symlink() or own.stat().st_uid != os.geteuid():
         raise PermissionError(
@@ -49,7 +50,10 @@ def catalog(given: str | Sequence[str] | None) -> list[str]:
 
 
 def _made(directory: Path) -> Path:
-    directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+    """Creates a directory and its missing parents with mode 700. The extension closes an existing state directory."""
+    if not directory.parent.exists():
+        _made(directory.parent)
+    directory.mkdir(exist_ok=True, mode=0o700)
     return directory
 
 

@@ -1,14 +1,15 @@
 //! A store's directory, which a purge may delete and an unmounted disk may hide.
 
-use std::fs::{DirBuilder, File};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use super::availability::ReadFault;
 use super::lock;
 use crate::dirfd::DirFd;
+use crate::private_dir::create_missing;
 
 /// What a store does when its directory is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +57,7 @@ impl StoreDirectory {
         }
         match self.path.metadata() {
             Err(error) if error.kind() == io::ErrorKind::NotFound && self.may_create() => {
-                create_private(&self.path)?;
+                create_missing(&self.path)?;
                 self.reopen();
                 Ok(())
             }
@@ -71,7 +72,7 @@ impl StoreDirectory {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             Ok(_) | Err(_) => {
                 self.check()?;
-                create_private(path)?;
+                create_missing(path)?;
                 DirFd::open(path)
             }
         }
@@ -111,9 +112,4 @@ impl StoreDirectory {
 pub(super) fn is_deleted(file: &File) -> bool {
     let is_stale = |error: io::Error| error.kind() == io::ErrorKind::StaleNetworkFileHandle;
     file.metadata().map_or_else(is_stale, |metadata| metadata.nlink() == 0)
-}
-
-/// Creates a directory and its parents, accessible only to their owner.
-pub(super) fn create_private(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
 }

@@ -1,9 +1,9 @@
 //! Reads and writes key files. They live in a private directory, are written atomically, and are
 //! readable only by their owner.
 
-use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
+use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use super::IdentityError;
@@ -16,11 +16,9 @@ pub(super) enum WriteMode {
     Replace,
 }
 
-/// Creates `dir` if it is missing, and checks that only this user can access it.
+/// Calls [`muster_store::create_private`], and converts its error.
 pub(super) fn ensure_private_dir(dir: &Path) -> Result<(), IdentityError> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(disk_error(dir))?;
-    let metadata = fs::metadata(dir).map_err(disk_error(dir))?;
-    check_private(dir, &metadata)
+    muster_store::create_private(dir).map_err(disk_error(dir))
 }
 
 /// Reads a private file, or returns `None` if it does not exist. A symbolic link is refused.

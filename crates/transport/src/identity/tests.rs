@@ -67,10 +67,20 @@ fn same_secret_derives_the_same_authority() {
 }
 
 #[test]
+fn open_key_directory_is_made_private() {
+    for mode in [0o755, 0o710, 0o702] {
+        let fixture = TempAuthority::new();
+        fs::set_permissions(fixture.dir(), Permissions::from_mode(mode)).unwrap();
+
+        Authority::open_or_create(fixture.dir()).unwrap();
+
+        assert_eq!(fs::metadata(fixture.dir()).unwrap().permissions().mode() & 0o777, 0o700);
+    }
+}
+
+#[test]
 fn exposed_keys_are_refused_with_a_chmod_hint() {
-    for (path, mode) in
-        [("", 0o755), ("", 0o710), ("", 0o702), ("authority.key", 0o640), ("authority.key", 0o604)]
-    {
+    for (path, mode) in [("authority.key", 0o640), ("authority.key", 0o604)] {
         let fixture = TempAuthority::new();
         let exposed = fixture.dir().join(path);
         fs::set_permissions(&exposed, Permissions::from_mode(mode)).unwrap();

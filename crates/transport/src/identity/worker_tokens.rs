@@ -36,7 +36,7 @@ const TOKENS_DIR: &str = "tokens";
 /// Fails if the token's file cannot be written.
 pub fn issue_worker_token(pool: &Path, credentials: &Credentials) -> Result<Token, IdentityError> {
     let dir = pool.join(TOKENS_DIR);
-    fs::create_dir_all(&dir).map_err(|source| IdentityError::Disk { path: dir.clone(), source })?;
+    super::key_files::ensure_private_dir(&dir)?;
     let files = fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path());
     // Clean up expired tokens. Errors are ignored, because an expired token is refused anyway.
     files.filter(|path| is_expired(path)).for_each(|path| drop(fs::remove_file(path)));
