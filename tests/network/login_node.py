@@ -119,7 +119,7 @@ class Stories:
         """Starts a worker of the host's site, whose state is outside the home directory."""
         site = {"b": "b", "closed": "d"}.get(host.name, "lab")
         host.start(
-            f"muster worker --site {site} --name {name} --cores {cores} {options} --share none --state-dir {self.shared}/{name}/state"
+            f"muster worker --site {site} --name {name} --cores {cores} {options} --trust carol --trust owner --share none --state-dir {self.shared}/{name}/state"
         )
         # The exit status of `muster workers` is 3 whenever any site takes more than 500 ms to answer. That depends
         # on the host's load, especially under strace, and says nothing about this worker.

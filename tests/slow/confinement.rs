@@ -40,7 +40,8 @@ fn p8_a_guests_task_reaches_nothing_of_the_account() {
     )
     .ended_with(0);
     assert_eq!(fs::read_to_string(carol.home.join("out")).unwrap(), "a table\n");
-    let nested = format!("{} run --quiet echo nested", Fixture::binary().display());
+    let nested =
+        format!("{} run --quiet echo nested", Fixture::binary().canonicalize().unwrap().display());
     assert_eq!(run(&carol, "", &nested).ended_with(0).stdout.lines().last(), Some("nested"));
     assert!(run(&owner, "", &format!("cat {key}")).stdout.contains("PRIVATE KEY"));
     assert_eq!(owner.status("p").unwrap()["protection"]["landlock"], 1);

@@ -42,7 +42,7 @@ fn project_creator_owns_its_tasks_and_its_name() {
     let bob = hosts.host("bob");
     let eve = hosts.host("eve");
     owner.invite(&bob, "--role master --name bob");
-    owner.invite(&eve, "--role master --name eve");
+    owner.invite(&eve, "--role master --name eve --project fold");
     let mut master = bob.start_registered("fold");
     eve.output("submit --project fold true");
     bob.output("submit true");

@@ -30,7 +30,8 @@ fn start(hosts: &Hosts) -> Pair<'_> {
     owner.output("master allow-standby b --project p");
     let standby = b.start("p", "master --project p --standby");
     let foreman = owner.start("foreman", "foreman --site lab");
-    let worker = owner.start("worker", format!("worker {} --site lab --cores 2", foreman.address));
+    let worker =
+        owner.start("worker", format!("worker {} --site lab --cores 2 --trust a", foreman.address));
     wait_for_state(&owner, "in_sync");
     Pair { owner, catalog, _site: [foreman, worker], hosts: [a, b], masters: [primary, standby] }
 }
@@ -217,6 +218,7 @@ fn only_the_owner_decides_which_host_may_be_the_standby() {
         let status = owner.output("status --project p");
         Some(status.split_once("muster ")?.1.lines().next()?.to_owned())
     });
+    owner.invite(b, "--role submitter --name b");
     for line in [&suggested_command, "master backup all", "master hand-over"] {
         let refused = b.run(format!("{line} --project p")).ended_with(1);
         assert!(refused.stderr.contains("only the owner"), "{refused:?}");

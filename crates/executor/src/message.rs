@@ -191,8 +191,8 @@ pub struct SharedSpec {
     pub direct_dir: Option<Vec<u8>>,
     /// The executions' file access restrictions, if any.
     pub file_access: Option<Arc<crate::file_access::FileAccess>>,
-    /// The people behind confined executions. They share nothing in a slot with other people.
-    pub confined_people: Vec<String>,
+    /// The untrusted people behind the executions. They share nothing in a slot with other people.
+    pub guests: Vec<String>,
 }
 
 /// The settings of an execution in the user's directory.

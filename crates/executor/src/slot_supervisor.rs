@@ -120,8 +120,8 @@ struct SlotSupervisor<'a> {
     /// The settings from the worker's latest `Shared` message. They apply to all executions that
     /// follow.
     shared: Arc<SharedSpec>,
-    /// The [`SharedSpec::confined_people`] of the last execution.
-    confined_people: Vec<String>,
+    /// The [`SharedSpec::guests`] of the last execution.
+    guests: Vec<String>,
     software: SoftwareDir,
     /// Buffer for reading from the link.
     buffer: Vec<u8>,
@@ -179,7 +179,7 @@ impl<'a> SlotSupervisor<'a> {
             decoder: Decoder::default(),
             queue: VecDeque::new(),
             shared: Arc::new(SharedSpec { umask: Some(worker_umask), ..SharedSpec::default() }),
-            confined_people: Vec::new(),
+            guests: Vec::new(),
             software: SoftwareDir::new(request.slot_dir.as_ref(), request.slot),
             buffer: vec![0; READ_BYTES],
             unsent_messages: Vec::new(),

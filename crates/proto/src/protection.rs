@@ -84,8 +84,7 @@ impl Protection {
         submitter: Option<&str>,
         facts: &TrustFacts,
     ) -> Result<Treatment, Unconfinable> {
-        let guest = (people_behind(submitter, facts.master_operator.as_deref()))
-            .find(|person| self.trusted.iter().all(|trusted| trusted != person));
+        let guest = self.guests(submitter, facts.master_operator.as_deref()).next();
         let treatment = match guest {
             Some(_) => Treatment::Guest,
             None if self.confines_all => Treatment::Confined,
@@ -100,6 +99,19 @@ impl Protection {
         };
         let guest = guest.map(str::to_owned);
         obstacle.map_or(Ok(treatment), |obstacle| Err(Unconfinable { guest, obstacle }))
+    }
+
+    /// Returns those who decide what a task runs, and are not trusted. The operator of its master
+    /// counts, because that person can change any task or its submitter.
+    pub fn guests<'a>(
+        &self,
+        submitter: Option<&'a str>,
+        master_operator: Option<&'a str>,
+    ) -> impl Iterator<Item = &'a str> {
+        let submitter = submitter.unwrap_or(OWNER);
+        let operator = master_operator.filter(|operator| *operator != submitter);
+        let people = [submitter].into_iter().chain(operator);
+        people.filter(|person| self.trusted.iter().all(|trusted| trusted != person))
     }
 
     /// Like [`Protection::treat`], for the tasks of `template`.
@@ -144,23 +156,10 @@ impl Template {
             (self.in_place.is_some(), Obstacle::InPlace),
         ];
         TrustFacts {
-            master_operator: self.master_operator.clone(),
+            master_operator: self.master_operator.as_deref().map(str::to_owned),
             obstacle: obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, first)| first),
         }
     }
-
-    /// Returns the people who decide what these tasks run.
-    pub fn people(&self) -> impl Iterator<Item = &str> {
-        people_behind(self.submitter.as_deref(), self.master_operator.as_deref())
-    }
-}
-
-/// The operator of a master counts, because that person can change any task or its submitter.
-fn people_behind<'a>(
-    submitter: Option<&'a str>,
-    master_operator: Option<&'a str>,
-) -> impl Iterator<Item = &'a str> {
-    [submitter.unwrap_or(OWNER)].into_iter().chain(master_operator)
 }
 
 impl fmt::Display for Protection {
@@ -179,7 +178,9 @@ impl fmt::Display for Unconfinable {
         let cause = match self.obstacle {
             Obstacle::Image => "a task in a container image cannot be confined",
             Obstacle::SeveralNodes => "a task that spans nodes cannot be confined",
-            Obstacle::InPlace => "a task that runs in place cannot be confined",
+            Obstacle::InPlace => {
+                "a task that runs in place cannot be confined (it also needs its submitter's own Unix account)"
+            }
             Obstacle::OldKernel => {
                 "their kernel cannot confine a task (that needs Landlock of Linux 6.2)"
             }

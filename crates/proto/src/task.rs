@@ -51,7 +51,7 @@ pub struct Template {
     /// The variables that the submitter had exported.
     pub exported: ExportedVariables,
     /// For in-place tasks, the digest of the file in their marker that holds both kinds of variables.
-    pub private_variables: Option<crate::Digest>,
+    pub private_variables: Option<Box<crate::Digest>>,
     /// Files that every task of the template gets.
     pub inputs: Vec<InputFile>,
     /// Files that every task of the template returns.
@@ -95,7 +95,7 @@ pub struct Template {
     pub submitter: Option<String>,
     /// The invited person whose host runs the tasks' master; `None` for the owner. The master's
     /// child sets it from the master's certificate.
-    pub master_operator: Option<String>,
+    pub master_operator: Option<Box<str>>,
     /// The job description, if the tasks were submitted through the `sbatch` emulation. The master
     /// copies the description into each task's record. Outcomes of these tasks are not kept for
     /// delivery, because batch users query their jobs instead.

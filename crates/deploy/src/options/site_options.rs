@@ -294,7 +294,7 @@ mod tests {
             "--max-workers=8 --nodes=2 --min-workers=2 --backlog=3 --max-queue-time=90m --time-limit=1.5s \
              --idle-timeout=2d --cores=4 --memory=1500M --gpus=1 --feature=a --feature=b --resource=r=2 \
              --disk=3G --prolog=a --epilog=b --wrap=c --job-dir=/ --scratch=$S --address=h \
-             --overlay=never --for=carol --hide=/a --confine --allow-read=/ --allow-write=/ -- -p x",
+             --overlay=never --for=carol --trust=dave --hide=/a --confine --allow-read=/ --allow-write=/ -- -p x",
             "--no-memory --pin --hide-keys=never --max-task-nodes=4 --max-workers=10 -- -N 2",
             "",
         ];

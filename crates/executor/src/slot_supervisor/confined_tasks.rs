@@ -9,10 +9,10 @@ impl SlotSupervisor<'_> {
     /// Empties the slot if its last task was another person's, because a confined task may access
     /// the slot's whole directory.
     pub(super) fn separate_people(&mut self, shared: &SharedSpec) -> io::Result<()> {
-        if self.confined_people == shared.confined_people {
+        if self.guests == shared.guests {
             return Ok(());
         }
-        self.confined_people.clone_from(&shared.confined_people);
+        self.guests.clone_from(&shared.guests);
         self.recreate_slot()
     }
 
@@ -58,10 +58,14 @@ impl SlotSupervisor<'_> {
             None if lacks_program => "cannot run the programs of the worker's account".to_owned(),
             None => return Ok(false),
         };
-        self.streams.add_message(&format!(
+        let mut message = format!(
             "this task is confined, and {denied}. The worker's owner can allow a path with \
-             --allow-read or --allow-write, or a person with --trust"
-        ));
+             --allow-read or --allow-write"
+        );
+        if !self.guests.is_empty() {
+            message += &format!(", or everything with --trust {}", self.guests.join(" --trust "));
+        }
+        self.streams.add_message(&message);
         Ok(true)
     }
 }

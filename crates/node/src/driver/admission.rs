@@ -49,7 +49,7 @@ pub(super) fn record_master_operator(frame: &mut Frame, link: &Link) {
     let operator = link.operator();
     let record = |template: &mut Arc<Template>| {
         if template.master_operator.as_deref() != operator {
-            Arc::make_mut(template).master_operator = operator.map(str::to_owned);
+            Arc::make_mut(template).master_operator = operator.map(Into::into);
         }
     };
     if let Frame::Assign(assign) = frame {

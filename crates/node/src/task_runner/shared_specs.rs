@@ -106,7 +106,10 @@ impl TaskSettings {
         let relies_on_pod = protection.means == Means::Pod && template.has_image;
         SharedSpec {
             file_access: if relies_on_pod { None } else { access.clone() },
-            confined_people: template.people().map(str::to_owned).collect(),
+            guests: protection
+                .guests(template.submitter.as_deref(), template.master_operator.as_deref())
+                .map(str::to_owned)
+                .collect(),
             ..translate::shared_spec(start, base_env, gpus)
         }
     }
@@ -115,7 +118,7 @@ impl TaskSettings {
 /// Returns `template` with its private variables, or `None` if this account cannot read them on this
 /// host. This call blocks.
 pub(super) fn read_private_variables(template: &Template) -> Option<Template> {
-    let digest = template.private_variables?;
+    let digest = *template.private_variables.as_deref()?;
     let path = template.in_place.as_ref()?.variables_path(digest);
     let contents = fs::read(OsStr::from_bytes(&os_text::decode(&path))).ok()?;
     if blake3::hash(&contents) == digest.0 { template.with_variables(&contents) } else { None }

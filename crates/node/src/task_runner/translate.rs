@@ -158,7 +158,7 @@ pub(super) fn shared_spec(
             .filter(|_| !base_env.belongs_to_site())
             .map(|text| muster_proto::os_text::decode(text).into_owned()),
         file_access: None,
-        confined_people: Vec::new(),
+        guests: Vec::new(),
     };
     if let Some(job) = &base_env.owned_job {
         prepare_for_job(&mut shared, start, job);

@@ -239,8 +239,8 @@ impl Draw {
             gpu_share_milli,
             direct_dir: self.optional(Self::name),
             has_image: self.flag(),
-            master_operator: self.optional(Self::name),
-            private_variables: self.optional(Self::digest),
+            master_operator: self.optional(Self::name).map(Into::into),
+            private_variables: self.optional(Self::digest).map(Box::new),
         }
     }
 

@@ -110,7 +110,7 @@ impl ClassSpec {
             server: match &template.command {
                 Command::Call(server) => {
                     // Set a bit, because 0 means "no server".
-                    let variables = (&template.environment, template.private_variables);
+                    let variables = (&template.environment, &template.private_variables);
                     FxBuildHasher.hash_one((server.as_str(), variables)) | 1
                 }
                 Command::Exec(_) | Command::Noop => 0,
