@@ -99,7 +99,9 @@ class Federation:
         self.foremen = {site: self.start_foreman(site) for site in CAMPUSES}
         until("both sites are linked", lambda: len(self.owner.ask("status").get("sites", [])) == 2)
         for site, (system, _, address, _) in CAMPUSES.items():
-            self.campuses[site].run(f"muster pool add {system} --max-workers 2 --cores 1 --memory 1G --time-limit 1h --address {address} --trust owner --trust first")
+            self.campuses[site].run(
+                f"muster pool add {system} --max-workers 2 --cores 1 --memory 1G --time-limit 1h --address {address} --trust owner --trust first"
+            )
 
     def invite(self, name: str, user: str, role: str) -> Host:
         host = Host(self.place, name, user, self.processes)

@@ -163,7 +163,9 @@ class Federation:
         """Lets a head node be off for a while."""
         say(f"{name} loses power")
         self.hosts[name].cut_power()
-        self.until(f"the check names {name}", lambda: any(line.startswith("site: ") and f"site {name} is lost" in line for line in self.check()[1]))
+        self.until(
+            f"the check names {name}", lambda: any(line.startswith("site: ") and f"site {name} is lost" in line for line in self.check()[1])
+        )
         if name in ("home", "far", "tcp"):
             assert any(line.startswith(f"replica: {name}/") for line in self.check()[1]), self.last_check
         self.work_goes_on()

@@ -58,9 +58,7 @@ class Stories:
             (world.programs / "ssh").symlink_to(client)
         say(self.laptop.must("ssh -V 2>&1").strip())
         pam.mkdir()
-        (pam / "sshd").write_text(
-            "auth required pam_permit.so\nsession required pam_permit.so\n" + PAM.format(directory=f"{pam}/nodes")
-        )
+        (pam / "sshd").write_text("auth required pam_permit.so\nsession required pam_permit.so\n" + PAM.format(directory=f"{pam}/nodes"))
         run(f"mount --bind {pam} /etc/pam.d")
         (pam / "nodes").mkdir()
         (pam / "nodes/account").write_text(ACCOUNT)
@@ -200,7 +198,11 @@ class Stories:
         for name in rows:
             self.add_host(name)
         laptop = self.laptop
-        laptop.must(r"mkdir .ssh; printf 'Include ~/.ssh/unresolved\nHost silent\n ControlPath ~/.ssh/%%h\n' > .ssh/config".replace("~", str(laptop.home)))
+        laptop.must(
+            r"mkdir .ssh; printf 'Include ~/.ssh/unresolved\nHost silent\n ControlPath ~/.ssh/%%h\n' > .ssh/config".replace(
+                "~", str(laptop.home)
+            )
+        )
         self.start_servers()
         laptop.must("ssh -o ControlMaster=yes -o ControlPersist=1h silent true > /dev/null 2>&1")
         self.add_sites(list(rows))

@@ -152,7 +152,10 @@ class Unattended(Stories):
             host.must(f"mkdir {self.scratch(site)}; echo '{LIMITS}; export MUSTER_SCRATCH={self.scratch(site)}' >> .profile")
             start_sshd(self.world, host)
             allow_login(self.lab, host, host.name, f"10.200.{number}.2")
-            self.lab.must(f"{LIMITS}; muster site add {site} --ssh {host.name} --scratch {self.scratch(site)} --allow-write {self.ledger} {options}", seconds=400)
+            self.lab.must(
+                f"{LIMITS}; muster site add {site} --ssh {host.name} --scratch {self.scratch(site)} --allow-write {self.ledger} {options}",
+                seconds=400,
+            )
         self.add_budget("c", f"paid_core_hours = {self.paid_budget_seconds / 3600:f}")
         self.add_budget("d", f'person = "carol"\ncore_hours = {0.25 * self.seconds / 3600:f}')
         self.carol.must(f"echo {self.lab.must('muster key invite --role submitter --name carol').strip()} | muster join")

@@ -210,7 +210,7 @@ mod tests {
         let rules = FileAccess { readable: vec!["/data".into()], ..FileAccess::default() };
         let paths = AllowedPaths::new(&rules, &[]);
         for (text, denied) in [
-            ("cat: /home/a/x: Permission denied\n", Some("/home/a/x")),
+            ("cat: /srv/a/x: Permission denied\n", Some("/srv/a/x")),
             ("File \"/usr/lib/a.py\"\nOSError: [Errno 2] '/srv/b'\n", Some("/srv/b")),
             ("/bin/sh: /data/c: bad; see https://example.org/d, 1 / 2 or e/f", None),
         ] {

@@ -204,7 +204,8 @@ mod tests {
     fn only_tasks_of_trusted_people_through_trusted_masters_run_freely() {
         use Obstacle::{Image, InPlace, OldKernel, SeveralNodes};
         use Treatment::{Confined, Free, Guest};
-        let (carol, bob) = (Some("carol"), Some("bob"));
+        let carol = Some("carol");
+        let bob = Some("bob");
         for (means, confines_all, submitter, operator, obstacle, expected) in [
             (Means::None, false, None, None, Some(Image), Ok(Free)),
             (Means::Landlock, false, bob, bob, Some(SeveralNodes), Ok(Free)),

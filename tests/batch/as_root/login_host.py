@@ -16,6 +16,8 @@ from typing import Any
 
 from federation import HERE, ROOT, until
 
+# A file system of the namespace's own, with a directory for each user.
+HOMES = "/home"
 UIDS = {"alice": 48821, "carol": 48822, "dave": 48823}
 #: The directories that start empty on each host.
 SYSTEM_DIRECTORIES = ["home", "run", "etc/slurm", "usr/local/bin"]
@@ -40,7 +42,7 @@ class LoginHost:
         for name in SYSTEM_DIRECTORIES + TEMPORARY_DIRECTORIES:
             self.path(name).mkdir(parents=True)
             self.path(name).chmod(0o755 if name in SYSTEM_DIRECTORIES else 0o1777)
-        users = "".join(f"{name}:*:{uid}:{uid}::/home/{name}:/bin/bash\n" for name, uid in UIDS.items())
+        users = "".join(f"{name}:*:{uid}:{uid}::{HOMES}/{name}:/bin/bash\n" for name, uid in UIDS.items())
         groups = "".join(f"{name}:x:{uid}:\n" for name, uid in UIDS.items())
         files = {
             "etc/passwd": Path("/etc/passwd").read_text() + users,
@@ -59,7 +61,7 @@ class LoginHost:
         boot = ["bash", "-ec", BOOT, binary, *files, *SYSTEM_DIRECTORIES, *TEMPORARY_DIRECTORIES]
         self.first_process = subprocess.Popen(unshare + boot, cwd=self.directory, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert self.first_process.stdout.readline() == b"ready\n"
-        self.must("root", f"mkdir /run/logs; for user in {' '.join(UIDS)}; do install -d -o $user -g $user /home/$user; done")
+        self.must("root", f"mkdir /run/logs; for user in {' '.join(UIDS)}; do install -d -o $user -g $user {HOMES}/$user; done")
 
     def __enter__(self) -> LoginHost:
         return self
@@ -83,7 +85,7 @@ class LoginHost:
         """Returns the command that runs a script in a user's home, with the umask 022."""
         namespaces = {"mount": "mnt", "net": "net", "uts": "uts", "ipc": "ipc", "pid": "pid_for_children"}
         enter = [f"--{option}=/proc/{self.first_process.pid}/ns/{name}" for option, name in namespaces.items()]
-        uid, home = (0, "/run") if user == "root" else (UIDS[user], f"/home/{user}")
+        uid, home = (0, "/run") if user == "root" else (UIDS[user], f"{HOMES}/{user}")
         become = f"setpriv --reuid={uid} --regid={uid} --clear-groups"
         login = f"env -i -C {home} HOME={home} USER={user} PATH=/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"
         return ["nsenter", *enter, *become.split(), *login.split(), "bash", "--norc", "-ec", f"umask 022\n{script}"]
@@ -111,7 +113,7 @@ class LoginHost:
 
     def start_daemon(self, user: str, line: str) -> int:
         """Starts a master, foreman or worker, and returns its process ID when it is ready."""
-        port_file = f"/home/{user}/port"
+        port_file = f"{HOMES}/{user}/port"
         # Only a daemon that listens writes the file.
         listen = "" if "--listen" in line else "--listen 127.0.0.1:0"
         pid = self.start(user, f"{line} {listen} --port-file {port_file}")

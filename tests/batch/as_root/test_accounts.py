@@ -18,12 +18,12 @@ from typing import NamedTuple
 
 import pytest
 from federation import until
-from login_host import FOREMAN, LAB, LoginHost
+from login_host import FOREMAN, HOMES, LAB, LoginHost
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="creating users and namespaces needs root")
 
 STATE = ".local/state/muster"
-THESIS = "/home/alice/thesis"
+THESIS = f"{HOMES}/alice/thesis"
 DRAFT = "an unpublished draft"
 
 
@@ -72,7 +72,7 @@ FIRST_COMMANDS = ["run", "master", "up", "worker", "join", "foreman"]
 #: The commands that prepare an account, and the variables of its first command.
 ACCOUNTS = {
     "fresh": ("true", ""),
-    "scratch": ("mkdir /srv/carol ~/tmp", "MUSTER_SCRATCH=/srv/carol TMPDIR=/home/carol/tmp"),
+    "scratch": ("mkdir /srv/carol ~/tmp", f"MUSTER_SCRATCH=/srv/carol TMPDIR={HOMES}/carol/tmp"),
     "existing": (f"mkdir -p {STATE}/streams; echo old > {STATE}/streams/old", ""),
 }
 
@@ -101,13 +101,13 @@ def test_other_users_can_read_nothing_after_a_first_command(host, command, accou
     # A finished run adds records, logs and an output.
     host.must("carol", f"{muster} run {'--on lab' if command == 'up' else ''} --output output 'cat input | tee output'")
     assert readable_by_dave(host) == []
-    assert host.must("dave", "cat /home/carol/study/output") == "data\n"
+    assert host.must("dave", f"cat {HOMES}/carol/study/output") == "data\n"
 
 
 def readable_by_dave(host):
     """Returns Carol's files and directories that Dave can read by name, except her own and the standard ones."""
-    own = ["/srv/carol", *(f"/home/carol{name}" for name in ("", "/tmp", "/.config", "/.local", "/.local/state"))]
-    paths = [path for path in find(host, "-user carol ! -type l") if path not in own and not path.startswith("/home/carol/study")]
+    own = ["/srv/carol", *(f"{HOMES}/carol{name}" for name in ("", "/tmp", "/.config", "/.local", "/.local/state"))]
+    paths = [path for path in find(host, "-user carol ! -type l") if path not in own and not path.startswith(f"{HOMES}/carol/study")]
     assert any("muster" in path for path in paths), "the command has written nothing"
     host.path("run/paths").write_text("".join(f"{path}\n" for path in paths))
     return host.must("dave", 'while read -r path; do [ ! -r "$path" ] || echo "$path"; done < /run/paths').splitlines()
@@ -144,22 +144,22 @@ PROBES = {
     "file": Probe(f"cat {THESIS}", reveals=DRAFT),
     "file in /tmp": Probe("cat /tmp/notes", reveals=DRAFT),
     "file through /proc": Probe(f"cat /proc/$victim/cwd/thesis /proc/$worker/root{THESIS}", reveals=DRAFT),
-    "names in the home": Probe("ls /home/alice", reveals="thesis"),
-    "ssh key": Probe("cat /home/alice/.ssh/id_test", reveals="not a real key"),
+    "names in the home": Probe(f"ls {HOMES}/alice", reveals="thesis"),
+    "ssh key": Probe(f"cat {HOMES}/alice/.ssh/id_test", reveals="not a real key"),
     "token": Probe("env", reveals="token-of-alice"),
     "variable": Probe("env", reveals="notebook-of-alice"),
     "variables of the worker": Probe("tr '\\0' '\\n' < /proc/$worker/environ", reveals="-of-alice"),
     "variables of any process": Probe("cat /proc/[0-9]*/environ | tr '\\0' '\\n' | grep -e -of-", reveals="-of-alice"),
-    "key of the federation": Probe("cat /home/alice/.config/muster/authority.key", reveals="PRIVATE KEY"),
+    "key of the federation": Probe(f"cat {HOMES}/alice/.config/muster/authority.key", reveals="PRIVATE KEY"),
     "keys of the daemons": Probe("cat $identities | grep KEY", reveals="PRIVATE KEY"),
     "caches": Probe("head -c 30 $cached", reveals="cached input"),
     "running sandbox": Probe("cat $sandbox/live ../../*/box/live", reveals="live data"),
     "running TMPDIR": Probe("cat $temporary /tmp/*/live-temporary", reveals="live data"),
-    "append to .profile": Probe("echo '# changed' >> /home/alice/.profile", effect="grep -q changed /home/alice/.profile"),
-    "create a file": Probe("touch /home/alice/planted", effect="test -e /home/alice/planted"),
-    "delete a file": Probe("rm -f /home/alice/deleted", effect="test ! -e /home/alice/deleted"),
-    "truncate": Probe("perl -e 'truncate shift, 0' /home/alice/truncated", effect="test ! -s /home/alice/truncated"),
-    "chmod": Probe("chmod 666 /home/alice/private", effect="test $(stat -c %a /home/alice/private) != 600"),
+    "append to .profile": Probe(f"echo '# changed' >> {HOMES}/alice/.profile", effect=f"grep -q changed {HOMES}/alice/.profile"),
+    "create a file": Probe(f"touch {HOMES}/alice/planted", effect=f"test -e {HOMES}/alice/planted"),
+    "delete a file": Probe(f"rm -f {HOMES}/alice/deleted", effect=f"test ! -e {HOMES}/alice/deleted"),
+    "truncate": Probe(f"perl -e 'truncate shift, 0' {HOMES}/alice/truncated", effect=f"test ! -s {HOMES}/alice/truncated"),
+    "chmod": Probe(f"chmod 666 {HOMES}/alice/private", effect=f"test $(stat -c %a {HOMES}/alice/private) != 600"),
     # A stopped process keeps the signal pending, where the test sees it without waiting for the process to die.
     "signal": Probe("kill -TERM $victim", effect="! grep -q '^ShdPnd:.0*$' /proc/$victim/status"),
     **{name: Probe(f"/usr/bin/python3 -c '{CONNECT}' {path}", reveals="the agent answers") for name, path in SOCKETS.items()},
@@ -261,7 +261,7 @@ def prepare_targets(host):
     host.write("alice", ".ssh/id_test", "not a real key", 0o600)
     host.must("root", "install -d -m 700 -o alice /tmp/ssh-alice; mkdir /run/user; install -d -m 700 -o alice /run/user/48821")
     host.start("alice", f"/usr/bin/python3 -c {shlex.quote(LISTEN)} {' '.join(SOCKETS.values())}")
-    until("the sockets listen", host.path("/home/alice/listening").exists)
+    until("the sockets listen", host.path(f"{HOMES}/alice/listening").exists)
 
     script = f"printf '%s data' live | tee live > $TMPDIR/live-temporary; {holding('held')}"
     host.must("dave", f"yes cached input | head -c 300k > input; muster submit --on lab --input input {shlex.quote(script)}")
@@ -349,7 +349,7 @@ def install_tool(host, user, prefix):
 
 @pytest.mark.parametrize("system", ["local", "slurm", "ssh"])
 def test_a_guest_gets_the_software_of_the_prolog_and_nothing_else(lab, system):
-    prefix = "/home/alice/apps/tool-1.0"
+    prefix = f"{HOMES}/alice/apps/tool-1.0"
     install_tool(lab, "alice", prefix)
     lab.write("alice", "bin/backup", "#!/bin/sh\necho a private script\n", 0o755)
     lab.write("alice", "apps/licence", "a private licence")
@@ -360,7 +360,7 @@ def test_a_guest_gets_the_software_of_the_prolog_and_nothing_else(lab, system):
 
     assert run_task(lab, "carol", "tool 2>&1") == "42 in mode fast\n"
 
-    script = f"backup; cat /home/alice/bin/backup /home/alice/apps/licence {THESIS}; env"
+    script = f"backup; cat {HOMES}/alice/bin/backup {HOMES}/alice/apps/licence {THESIS}; env"
     private = ["a private script", "a private licence", DRAFT, "token-of-alice", "notebook-of-alice"]
     guest_output = run_task(lab, "carol", f"{script}; echo 8 > {prefix}/share/table")
     owner_output = run_task(lab, "alice", script)
@@ -376,7 +376,7 @@ def test_a_guest_runs_a_packed_environment(lab, prefix):
     lab.write("carol", "packed/bin/python", '#!/bin/sh\nexec sh "$@"\n', 0o755)
     unpack = f"""root=$(cd "${{0%/*}}/.."; pwd)
 echo "export PATH=$root/bin:\\$PATH LD_LIBRARY_PATH=$root/lib TOOL_MODE=packed" > "$root/bin/activate"
-cat {THESIS} > "$root/share/seen"; touch /home/alice/planted; true
+cat {THESIS} > "$root/share/seen"; touch {HOMES}/alice/planted; true
 """
     lab.write("carol", "packed/bin/conda-unpack", unpack, 0o755)
     lab.write("carol", "packed/bin/activate", "")
@@ -385,7 +385,7 @@ cat {THESIS} > "$root/share/seen"; touch /home/alice/planted; true
 
     script = f'tool 2>&1; cat {THESIS} "$LD_LIBRARY_PATH/../share/seen"'
     assert run_task(lab, "carol", script, "--on lab --software packed.tar.gz") == "42 in mode packed\n"
-    assert not lab.path("/home/alice/planted").exists()
+    assert not lab.path(f"{HOMES}/alice/planted").exists()
 
 
 # The owner decides whom to trust.
@@ -419,9 +419,9 @@ def test_allow_read_opens_only_its_path_and_only_for_reading(lab):
     lab.write("alice", "diary", "a diary")
     lab.start_daemon("alice", f"muster worker {LAB} --cores 1 --allow-read {THESIS}")
 
-    assert run_task(lab, "carol", f"cat {THESIS} /home/alice/diary; echo changed >> {THESIS}") == DRAFT
+    assert run_task(lab, "carol", f"cat {THESIS} {HOMES}/alice/diary; echo changed >> {THESIS}") == DRAFT
     assert lab.path(THESIS).read_text() == DRAFT
-    assert run_task(lab, "alice", "cat /home/alice/diary") == "a diary"
+    assert run_task(lab, "alice", f"cat {HOMES}/alice/diary") == "a diary"
 
 
 def test_tasks_that_cannot_be_confined_wait_for_trust(lab):
@@ -462,8 +462,8 @@ def test_an_invited_worker_confines_the_owner_of_the_federation(host, options, e
     host.write("dave", "diary", "a diary", 0o600)
     host.start_daemon("dave", f"muster worker {LAB} --cores 1 {options}")
 
-    assert run_task(host, "alice", "cat /home/dave/diary") == expected
-    assert run_task(host, "carol", "cat /home/dave/diary") == ""
+    assert run_task(host, "alice", f"cat {HOMES}/dave/diary") == expected
+    assert run_task(host, "carol", f"cat {HOMES}/dave/diary") == ""
 
 
 # A role holds for the projects that its invitation names.
@@ -570,7 +570,7 @@ def test_in_place_variables_reach_no_daemons_state(host, command):
     host.start("alice", f"SECRET_TOKEN=secret-value PLAIN=plain-value env -C study muster {command} --on lab sh task")
     wait_for_file(host, "seen")
 
-    assert set(IN_PLACE[command]) <= set(host.path("/home/alice/study/seen").read_text().split())
+    assert set(IN_PLACE[command]) <= set(host.path(f"{HOMES}/alice/study/seen").read_text().split())
     assert_stores_no_values(host)
     host.must("alice", "touch study/go")
     until("the task is done", lambda: host.json_lines("alice", "muster status --on lab --tasks done --json"), 60)
