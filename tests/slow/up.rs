@@ -55,6 +55,21 @@ fn up_restarts_services_that_run_another_build() {
 }
 
 #[test]
+fn a_changed_protection_applies_to_the_next_task() {
+    let host = host(&[("crontab", CRONTAB)]);
+    let file = host.fixture.path("private");
+    fs::write(&file, "text").unwrap();
+    let read = format!("run --on lab --sandbox cat {}", file.display());
+    host.run("up lab --pool local").ended_with(0);
+    host.run(read.as_str()).ended_with(0);
+
+    host.run("up lab --confine").ended_with(0);
+
+    host.run(read.as_str()).ended_with(1);
+    host.run("down").ended_with(0);
+}
+
+#[test]
 fn down_keeps_the_queue_and_up_continues_it() {
     let host = host(&[("crontab", CRONTAB)]);
     host.run("up lab --pool local").ended_with(0);

@@ -59,6 +59,9 @@ pub struct Job {
     /// `min_workers`.
     #[serde(default, rename = "is_lasting")]
     pub stays_when_idle: bool,
+    /// The [`Definition::protection`](crate::Definition::protection) with which the job was submitted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub protection: Vec<String>,
     /// Number of connected workers.
     #[serde(default)]
     pub workers: u32,
@@ -200,6 +203,7 @@ impl Job {
             cancelled_ms: None,
             time: JobTime::default(),
             stays_when_idle: false,
+            protection: Vec::new(),
             workers: 0,
             failure: String::new(),
             connect_error: String::new(),

@@ -251,6 +251,7 @@ impl Pool {
     }
 
     fn add_job(&mut self, now: WallMs, definition: &Definition, mut job: Job) -> u64 {
+        job.protection.clone_from(&definition.protection);
         job.stays_when_idle = job.owned_nodes == 0 && self.is_below_minimum(definition);
         job.needs_sample = true;
         // `last` is the highest job number so far.

@@ -143,6 +143,11 @@ impl Pool {
         self.jobs.values_mut().for_each(|job| job.live = LiveJob::default());
     }
 
+    /// Returns whether the pool has planned with `definition` since the user last resumed it.
+    pub fn has_noticed_resume(&self, definition: &Definition) -> bool {
+        self.hold.resumed == definition.resumed
+    }
+
     /// Forgets refusals and learned limits if the user has resumed the pool since the last call.
     /// `resumed` counts how often the user has done so.
     pub(crate) fn reset_if_resumed(&mut self, resumed: u32) {

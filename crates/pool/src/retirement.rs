@@ -5,6 +5,7 @@
 //!
 //! - The pool has more jobs than its own limits or the site's limit allow, because a limit has been
 //!   lowered.
+//! - The pool now trusts other people, or allows other paths, than the job's workers do.
 //! - The pool has reached its job limit and needs a different kind of worker. For example, all jobs
 //!   run 4-core workers, and a 16-core task is waiting. Or 16-core jobs fill the pool and do not
 //!   start, and one-core tasks are waiting.
@@ -44,7 +45,8 @@ impl Pool {
         definition: &Definition,
         waiting: &[WaitingTasks],
     ) {
-        let mut retired = BTreeSet::new();
+        let outdated = self.jobs.iter().filter(|(_, job)| job.protection != definition.protection);
+        let mut retired = BTreeSet::from_iter(outdated.map(|(number, _)| *number));
         if definition.desired == Desired::Running {
             // Keep the oldest job until its idle timeout even if it is surplus, so that the next
             // task need not wait in the batch queue.

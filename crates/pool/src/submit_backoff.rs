@@ -18,7 +18,7 @@ pub struct SubmitBackoff {
     pub reason: String,
     /// The last seen value of `Definition::resumed`, a counter that changes when the user resumes
     /// the pool.
-    resumed: u32,
+    pub(crate) resumed: u32,
 }
 
 impl SubmitBackoff {

@@ -72,6 +72,7 @@ impl PoolChange {
         // No further trial submission is needed: if the jobs changed, the caller has already
         // checked that the batch system accepts them.
         dir.mark_trial_passed();
+        wait_for_retirement(dir, &self.target)?;
         if self.kind == PoolChangeKind::New {
             confirm_new_pool(site, dir, &self.target).or_else(|error| {
                 // Without its earlier pool, the next `muster up` might choose a local pool.
@@ -160,6 +161,23 @@ fn wait_for_empty_queue(dir: &PoolDir) -> Result<(), CommandError> {
     Ok(())
 }
 
+/// Waits until the workers with another protection than `target`'s take no more tasks.
+fn wait_for_retirement(dir: &PoolDir, target: &Definition) -> Result<(), CommandError> {
+    let clock = Clock::start();
+    let mut deadline = clock.now() + CANCEL_TIMEOUT;
+    while clock.now() < deadline {
+        let state = dir.state()?;
+        if state.jobs.values().all(|job| job.protection == target.protection) {
+            break;
+        }
+        if state.has_noticed_resume(target) {
+            deadline = deadline.min(clock.now() + RETIREMENT_DELAY);
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
 fn describe(pool: &Definition) -> String {
     let workers = counted(pool.max_workers, "worker");
     let system =
@@ -180,3 +198,5 @@ fn describe(pool: &Definition) -> String {
 /// How long to wait for queued jobs to be cancelled: enough for the foreman to poll the batch
 /// system three times.
 const CANCEL_TIMEOUT: Span = Span::secs(45);
+/// The time in which a pool tells its foreman of the jobs that it has retired: several of its rounds.
+const RETIREMENT_DELAY: Span = Span::secs(3);

@@ -164,7 +164,7 @@ fn job_script_execs_the_worker_or_forwards_signals() {
     let job = Job::new(0, request(2), None);
     let script = job_script(&definition, &job, &files);
     let exec = "exec '/my home/muster' worker head:9124 --site=campus --name=muster-p-0a-1 --identity=/d/identity \
-                --idle-timeout=300s --result-timeout=1h --hide=/keys --requested=2,0,0 --time-limit=7200s\n";
+                --idle-timeout=300s --result-timeout=1h --trust=owner --hide=/keys --requested=2,0,0 --time-limit=7200s\n";
     assert!(script.ends_with(exec), "{script}");
     // With an epilog, the shell must outlive the worker, so it forwards signals instead.
     definition.epilog = Some("echo bye".to_owned());
