@@ -163,7 +163,7 @@ class Stories:
         assert self.spare.must("muster run --on lab hostname") == "c\n"
         until("net check", lambda: self.spare.run("muster site forget genome --on lab; muster net check --all").returncode == 0)
         self.spare.must("muster master deny-standby b-standby --on lab")
-        refused(b, "muster drain --on lab y", "does not allow")
+        refused(b, "muster drain --on lab y", "invitation does not hold")
 
     def lose_first_host(self) -> None:
         """Stops `lab` for good, and copies its backups to `spare`."""

@@ -31,7 +31,9 @@ use muster_proto::wire::{
 };
 use muster_proto::{Digest, MasterId, Peer, Role, SourceUrl, TaskId};
 use muster_store::Durability;
+use muster_transport::endpoint::CloseReason;
 use muster_transport::identity::Credentials;
+use muster_transport::keys::KnownReplicas;
 use muster_transport::keys::keep_renewed;
 use muster_transport::route::SshRoute;
 use muster_transport::tasks::{BoxFuture, Tasks};
@@ -192,7 +194,16 @@ impl Client {
                 outcome_digests,
                 session_task,
             };
-            connected_receiver.await.map_err(|_| client.session_error())?;
+            if connected_receiver.await.is_err() {
+                let error = client.session_error();
+                if let ClientError::Refused {
+                    reason: CloseReason::NotInvited { catalog }, ..
+                } = &error
+                {
+                    KnownReplicas::learn(&options.credentials, catalog);
+                }
+                return Err(error);
+            }
             client.address = master_address.get();
             // A submitter who owns the project has a user's full rights within it.
             if is_peer_master && client.user.role == Role::Submitter {

@@ -62,22 +62,27 @@ impl AddressBook {
         (self.seen_from).send_if_modified(|known| std::mem::replace(known, seen_from) != seen_from);
     }
 
+    /// Returns the addresses at which the peer of `link` can reach the catalog.
+    pub(super) fn catalog_for(&self, link: &Link) -> Vec<String> {
+        let mut replicas = self.catalog.borrow().clone();
+        if !link.remote_address().ip().to_canonical().is_loopback() {
+            replicas = for_other_hosts(replicas);
+            replicas.retain(|replica| !muster_transport::catalog::addresses::is_loopback(replica));
+        }
+        replicas.truncate(ADDRESSES_MAX);
+        replicas
+    }
+
     /// Sends the known addresses to the peer of an accepted link, now and after each change. Never
     /// completes.
     pub(super) async fn send_updates(&self, link: &Link, outbox: &LinkOutbox) {
         let mut catalog = self.catalog.subscribe();
         loop {
             let ip = link.remote_address().ip().to_canonical();
-            let mut replicas = catalog.borrow_and_update().clone();
-            if !ip.is_loopback() {
-                replicas = for_other_hosts(replicas);
-                replicas
-                    .retain(|replica| !muster_transport::catalog::addresses::is_loopback(replica));
-            }
-            replicas.truncate(ADDRESSES_MAX);
+            catalog.mark_unchanged();
             let addresses = Addresses {
                 seen_from: ip.to_string(),
-                catalog: replicas,
+                catalog: self.catalog_for(link),
                 wall_ms: muster_transport::clock::wall_ms(),
                 ..Addresses::default()
             };

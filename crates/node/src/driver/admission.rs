@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use muster_proto::certificates::{DEPUTIES, as_project_owner};
 use muster_proto::task::Template;
-use muster_proto::wire::{CloseCode, Frame};
+use muster_proto::wire::Frame;
 use muster_proto::{Peer, Role};
 use muster_transport::endpoint::{Link, LinkKind};
 
@@ -38,7 +38,7 @@ pub(super) fn admit(link: Link, context: &LinkContext, owner: Option<&str>) -> O
     };
     if !is_invited {
         tracing::warn!(%peer, "refused a peer whose invitation names other projects");
-        link.close(CloseCode::NotInvited);
+        link.close_as_not_invited(&context.addresses.catalog_for(&link));
     }
     is_invited.then_some(link)
 }

@@ -312,6 +312,13 @@ impl Link {
         self.connection.close(VarInt::from_u32(code as u32), b"");
     }
 
+    /// Refuses a member whose role does not hold here. It may have joined before there was a
+    /// `catalog`, and needs these addresses for its own projects.
+    pub fn close_as_not_invited(&self, catalog: &[String]) {
+        let code = VarInt::from_u32(CloseCode::NotInvited as u32);
+        self.connection.close(code, catalog.join(" ").as_bytes());
+    }
+
     /// The authorities and revoked keys that this process knows.
     pub fn trusted(&self) -> &Arc<TrustedKeys> {
         &self.trusted
@@ -420,8 +427,13 @@ impl LinkStatistics {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloseReason {
     /// The peer closed the connection with this code.
-    #[error("{}", describe_close(*.0))]
+    #[error("closed by the peer: {0:?}")]
     Closed(CloseCode),
+    /// This process's role does not hold at the peer, which names the catalog's replicas.
+    #[error(
+        "your invitation does not hold for it; ask the federation's owner for `muster key invite --role ROLE --project NAME`"
+    )]
+    NotInvited { catalog: Vec<String> },
     /// The peer says that this process's key is revoked.
     #[error("the peer refuses this process: {0}")]
     Revoked(String),
@@ -481,6 +493,11 @@ impl From<ConnectionError> for CloseReason {
                     let reason = String::from_utf8_lossy(&close.reason);
                     return CloseReason::Revoked(reason.replace(char::is_control, "?"));
                 }
+                if code == CloseCode::NotInvited as u64 {
+                    let addresses = String::from_utf8_lossy(&close.reason);
+                    let catalog = addresses.split_whitespace().map(str::to_owned).collect();
+                    return CloseReason::NotInvited { catalog };
+                }
                 close_code(code).map_or(CloseReason::ClosedUnknown(code), CloseReason::Closed)
             }
             ConnectionError::ConnectionClosed(close) => {
@@ -529,16 +546,6 @@ const OTHER_FEDERATION_CODES: [u64; 2] = [ALERT_CODE_BASE + 48, ALERT_CODE_BASE 
 const EXPIRED_CODE: u64 = ALERT_CODE_BASE + 45;
 /// QUIC reports a TLS alert as this base code plus the alert number.
 const ALERT_CODE_BASE: u64 = 0x100;
-
-fn describe_close(code: CloseCode) -> String {
-    if code == CloseCode::NotInvited {
-        "your invitation does not hold for it; ask the federation's owner for `muster key invite \
-         --role ROLE --project NAME`"
-            .to_owned()
-    } else {
-        format!("closed by the peer: {code:?}")
-    }
-}
 
 fn close_code(number: u64) -> Option<CloseCode> {
     use CloseCode::{

@@ -151,6 +151,7 @@ pub(super) fn check_close_reason(
             | CloseCode::NotInvited,
         )
         | CloseReason::ClosedUnknown(_)
+        | CloseReason::NotInvited { .. }
         | CloseReason::Revoked(_)
         | CloseReason::Refused { .. }
         | CloseReason::Rejected(_) => Err(ClientError::Refused { address, reason }),
