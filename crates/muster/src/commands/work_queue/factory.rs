@@ -67,6 +67,9 @@ pub struct WorkQueueFactoryArgs {
     /// Feature of each worker; may be repeated
     #[arg(long, value_name = "NAME")]
     pub(super) feature: Vec<String>,
+    /// The people from `--trust` in the extra options.
+    #[arg(skip)]
+    pub(super) trust: Vec<String>,
     /// Options of each worker: --cores, --memory, --disk, --gpus and --feature
     #[arg(short = 'E', long, value_name = "OPTIONS", allow_hyphen_values = true)]
     pub(super) extra_options: Vec<String>,
@@ -236,6 +239,7 @@ impl WorkQueueFactoryArgs {
             sizes.disk = resources.disk.filter(|size| *size > 0).or(sizes.disk);
             sizes.gpus = resources.gpus.and_then(|gpus| u64::try_from(gpus).ok()).or(sizes.gpus);
             self.feature.extend(resources.features);
+            self.trust.extend(resources.trust);
         }
         self
     }

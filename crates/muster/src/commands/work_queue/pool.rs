@@ -249,6 +249,7 @@ fn definition(args: &WorkQueueFactoryArgs, system: BatchSystem, id: &str) -> Def
         disk_bytes: sizes.disk.map(|disk| disk << 20),
         gpus: sizes.gpus.map(count),
         features: args.feature.clone(),
+        protection: args.trust.iter().map(|person| format!("--trust={person}")).collect(),
         counted: args.resource.iter().cloned().collect(),
         prolog: (!exports.is_empty()).then(|| exports.join("\n")),
         wrap: args.wrapper.clone(),

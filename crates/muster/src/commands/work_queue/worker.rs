@@ -114,6 +114,9 @@ pub(super) struct WorkerOffer {
     /// Take tasks that need this feature; may be repeated
     #[arg(long = "feature", value_name = "NAME", value_parser = parse_name)]
     pub features: Vec<String>,
+    /// Do not confine this person's tasks; may be repeated. On an invited host, give `owner`
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    pub trust: Vec<String>,
 }
 
 /// Replaces this process with `muster worker`. Returns only on failure.
@@ -140,6 +143,7 @@ pub fn worker(args: &WorkQueueWorkerArgs) -> Result<ExitCode, CommandError> {
     args.offer.features.iter().for_each(|feature| {
         command.args(["--feature", feature]);
     });
+    command.args(args.offer.trust.iter().map(|person| format!("--trust={person}")));
     let times = [
         ("idle-timeout", Some(args.idle_timeout)),
         ("parent-timeout", args.connect_timeout),
