@@ -75,6 +75,23 @@ fn p8_a_colleagues_master_gives_no_access() {
 }
 
 #[test]
+fn a_refused_colleague_learns_of_a_catalog_that_was_started_after_the_invitation() {
+    let hosts = Hosts::new();
+    let mut owner = hosts.host("owner");
+    let bob = hosts.host("bob");
+    let _first = owner.start("p", "master --project p");
+    owner.invite(&bob, "--role master --name bob");
+    let catalog = owner.start("c", "catalog start");
+    owner.catalog = Some(catalog.address.clone());
+    let master = owner.start_registered("q");
+
+    bob.run(format!("status --master {}", master.address)).ended_with(3);
+
+    let known = fs::read_to_string(bob.home.join(".config/muster/catalog")).unwrap();
+    assert!(known.contains(&catalog.address), "{known}");
+}
+
+#[test]
 fn an_allowed_standby_counts_as_the_owners_master() {
     let hosts = Hosts::new();
     let (owner, _catalog) = hosts.owner_with_catalog();
@@ -105,6 +122,64 @@ fn a_task_that_cannot_be_confined_waits_for_trust() {
     });
     let _trusting = owner.start("t", format!("worker {} --trust carol", daemons[0].address));
     carol.output("wait 1");
+}
+
+#[test]
+fn a_guest_reads_the_new_version_of_an_allowed_file() {
+    let hosts = Hosts::new();
+    hosts.host("owner").write("table", "old\n");
+    let (owner, carol, _daemons) = start(&hosts, "--cores 1 --allow-read table");
+    let read = format!("cat {}/table", owner.home.display());
+    assert!(run(&carol, "", &read).stdout.ends_with("old\n"));
+
+    owner.write("draft", "new\n");
+    fs::rename(owner.home.join("draft"), owner.home.join("table")).unwrap();
+
+    until_true("the task reads the new file", SOON, || {
+        run(&carol, "", &read).stdout.ends_with("new\n")
+    });
+}
+
+#[test]
+fn a_guest_has_a_private_tmp_and_cannot_mistake_hidden_paths_for_empty_ones() {
+    let hosts = Hosts::new();
+    for name in ["data/hidden", "data/directory/x"] {
+        hosts.host("owner").write(name, "text\n");
+    }
+    let (owner, carol, _daemons) =
+        start(&hosts, "--allow-read data --hide data/hidden --hide data/directory");
+    let data = owner.home.join("data").display().to_string();
+
+    run(&carol, "", &format!("cat {data}/hidden")).ended_with(1);
+    run(&carol, "", &format!("ls {data}/directory")).ended_with(1);
+    let written = run(&carol, "", "TMPDIR=/var/tmp mktemp").ended_with(0);
+
+    assert!(!fs::exists(written.stdout.lines().last().unwrap()).unwrap(), "{written:?}");
+}
+
+#[test]
+fn a_guest_runs_linked_programs_of_the_prolog_but_reads_nothing_beside_them() {
+    let hosts = Hosts::new();
+    let owner = hosts.host("owner");
+    let carol = hosts.host("carol");
+    let master = owner.start("p", "master --project p");
+    owner.invite(&carol, "--role submitter --name carol");
+    let _foreman = owner.start("f", format!("foreman --site a --parent {}", master.address));
+    for name in ["view/bin/.env", "view/notes", "tool/share/table", "tool/notes"] {
+        owner.write(name, "text\n");
+    }
+    let home = owner.home.display();
+    owner.write("tool/bin/show", &format!("#!/bin/sh\ncat {home}/tool/share/table\n"));
+    let program = owner.home.join("tool/bin/show");
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    std::os::unix::fs::symlink(program, owner.home.join("view/bin/show")).unwrap();
+
+    owner.output(format!("pool add local --prolog 'export PATH={home}/view/bin:$PATH'"));
+
+    assert!(run(&carol, "", "show").ended_with(0).stdout.ends_with("text\n"));
+    for name in ["view/bin/.env", "view/notes", "tool/notes"] {
+        run(&carol, "", &format!("cat {home}/{name}")).ended_with(1);
+    }
 }
 
 #[test]

@@ -9,7 +9,7 @@ use muster_describe::task_options::values::parse_name;
 use muster_history::dirs;
 use muster_node::daemon::DaemonOptions;
 use muster_node::task_runner::file_access::{FileAccess, can_confine_guests, has_landlock};
-use muster_node::task_runner::{TaskProtection, prolog_software};
+use muster_node::task_runner::{TaskProtection, allow_prolog_software};
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::protection::{Means, Protection, TRUSTED_MAX};
 use muster_transport::keys::account_people;
@@ -82,7 +82,8 @@ impl ProtectionArgs {
         if self.confine && !has_landlock() {
             return Err(ProtectionError::NoLandlock.into());
         }
-        let mut readable = [self.allow_read.clone(), prolog_software()].concat();
+        let mut readable = self.allow_read.clone();
+        let mut writable = self.allow_write.clone();
         // A task may run `muster` itself.
         readable.extend(std::env::current_exe());
         let means = if worker.is_in_pod {
@@ -90,17 +91,19 @@ impl ProtectionArgs {
             readable.extend(
                 fs::read_dir("/").into_iter().flatten().flatten().map(|entry| entry.path()),
             );
+            writable.push("/tmp".into());
             Means::Pod
         } else if can_confine_guests() {
             Means::Landlock
         } else {
             Means::None
         };
-        let access = FileAccess {
+        let mut access = FileAccess {
             readable: readable.into_iter().map(Into::into).collect(),
-            writable: self.allow_write.iter().map(Into::into).collect(),
+            writable: writable.into_iter().map(Into::into).collect(),
             hidden: self.hidden_paths(worker).into_iter().map(Into::into).collect(),
         };
+        allow_prolog_software(&mut access);
         Ok(TaskProtection {
             protection: Protection { trusted, confines_all: self.confine, means },
             access: has_landlock().then(|| Arc::new(access)),

@@ -5,7 +5,7 @@
 //! or batch system. The task therefore also gets a mount namespace that has only the allowed paths.
 //! Where the kernel allows no namespace, the task cannot create Unix sockets instead.
 //!
-//! A slot prepares a [`Restriction`] once, so that starting a task costs a few system calls.
+//! A slot reuses a prepared [`Restriction`], so that starting a task costs a few system calls.
 
 mod landlock_rules;
 mod mounts;
@@ -136,7 +136,10 @@ impl Restriction {
     /// Prepares the confinement to `paths`. This process must be single-threaded.
     pub fn new(paths: AllowedPaths) -> io::Result<Restriction> {
         let (landlock, sockets) = if let Ok(namespace) = Namespace::create(&paths) {
-            (LandlockRules::in_namespace(&paths)?, SocketBarrier::Namespace(namespace))
+            (
+                LandlockRules::in_namespace(&paths, &namespace.scratch_dirs)?,
+                SocketBarrier::Namespace(namespace),
+            )
         } else {
             (LandlockRules::on_host(&paths)?, SocketBarrier::Filter(SocketFilter::new()?))
         };

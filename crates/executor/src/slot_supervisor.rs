@@ -345,6 +345,7 @@ impl<'a> SlotSupervisor<'a> {
         if finished.reason != ExitReason::Exited(0) {
             self.store.record_if_disk_full();
         }
+        self.starter.drop_expired_restriction();
         self.sandbox.reset()?;
         // If the disk is still full without this task's files, report `DiskFull`, which means that
         // the lack of space is not the task's fault.

@@ -1,15 +1,18 @@
 //! Starts a task's program the way a shell does. For example, a script without `#!` is run by `sh`.
 
 use std::borrow::Cow;
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use muster_proto::task::SLOT_MARK;
 use muster_proto::task::variables::{BATCH_JOB, TIME_LIMIT_FILE};
-use muster_proto::{Span, os_text};
+use muster_proto::{Span, Time, os_text};
+use muster_transport::clock::Clock;
 use rustix::fs::{Access, AtFlags, FileType, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 use rustix::process::Pid;
@@ -36,13 +39,27 @@ pub(super) struct ProgramStarter {
     stack: Vec<u128>,
     /// The Landlock ruleset that lets a task signal only its own processes.
     signal_scope: Option<OwnedFd>,
-    /// The confinement of the last confined program, with the paths that were added for it.
-    prepared: Option<(Vec<(PathBuf, file_access::Access)>, Arc<Restriction>)>,
+    prepared: Option<PreparedRestriction>,
+    clock: Clock,
     /// The paths to which the last program was confined, if it was.
     pub confined_to: Option<Arc<AllowedPaths>>,
+    /// The last program's file, if the confinement has kept it from starting.
+    pub denied_program: Option<PathBuf>,
     /// Whether the last program was a shell command that ran in bash.
     pub has_started_bash: bool,
 }
+
+/// The confinement of the last confined program. All of a worker's confined tasks have the same
+/// rules, apart from `own_paths`.
+struct PreparedRestriction {
+    restriction: Arc<Restriction>,
+    own_paths: Vec<(PathBuf, file_access::Access)>,
+    expires: Time,
+}
+
+/// How long a restriction is reused. It refers to the files that had the allowed paths when it was
+/// prepared, and their owner may replace them.
+const RESTRICTION_LIFETIME: Span = Span::millis(500);
 
 /// Where and in which environment a program runs.
 pub(super) struct ProgramContext<'a> {
@@ -73,7 +90,9 @@ impl ProgramStarter {
             stack: vec![0; STACK_BYTES / size_of::<u128>()],
             signal_scope,
             prepared: None,
+            clock: Clock::start(),
             confined_to: None,
+            denied_program: None,
             has_started_bash: false,
         }
     }
@@ -86,6 +105,7 @@ impl ProgramStarter {
         context: &ProgramContext<'_>,
     ) -> Result<Pid, ExitReason> {
         self.confined_to = None;
+        self.denied_program = None;
         let restriction = self.restriction(execution, context)?;
         let mut muster_dirs = self.private_directory_variables(execution);
         let limit_file = self.publish_time_limit(execution, execution.wall_max);
@@ -163,6 +183,15 @@ impl ProgramStarter {
                 result.map_err(|error| start_failure(&error))
             }
             Err(Some(libc::ENOENT | libc::ENOTDIR)) => {
+                // A confined task does not see the target of a link that leaves the allowed paths.
+                let target = fs::canonicalize(OsStr::from_bytes(&program)).ok();
+                self.denied_program = target.filter(|target| {
+                    let paths = self.confined_to.as_ref();
+                    paths.is_some_and(|paths| !paths.allows(target, file_access::Access::Read))
+                });
+                if self.denied_program.is_some() {
+                    return Err(ExitReason::NotFound);
+                }
                 // The missing file may be the interpreter in the script's `#!` line.
                 let line = first_line(context.dir, &program);
                 let line = line.strip_prefix(b"#!").map(describe_interpreter);
@@ -219,9 +248,15 @@ impl ProgramStarter {
         needed.map(|(name, dir_name)| (name, dir(dir_name))).collect()
     }
 
+    /// Drops an expired confinement, and with it the files in its `/tmp`.
+    pub fn drop_expired_restriction(&mut self) {
+        self.prepared.take_if(|prepared| prepared.expires <= self.clock.now());
+    }
+
     /// Forgets the prepared confinement, because the slot's directory is new.
     pub fn forget_restriction(&mut self) {
         self.prepared = None;
+        self.confined_to = None;
     }
 
     /// Returns the program's confinement and working directory, if it is confined.
@@ -244,17 +279,22 @@ impl ProgramStarter {
             }
             None => {}
         }
-        // All of a worker's confined tasks have the same rules.
-        let restriction = match &self.prepared {
-            Some((paths, prepared)) if *paths == own_paths && !context.has_own_mounts => {
-                Arc::clone(prepared)
-            }
-            Some(_) | None => {
-                let restriction = Restriction::new(AllowedPaths::new(rules, &own_paths));
-                Arc::new(restriction.map_err(|error| start_failure(&error))?)
-            }
+        let now = self.clock.now();
+        let reusable = self.prepared.take().filter(|prepared| {
+            prepared.own_paths == own_paths && now < prepared.expires && !context.has_own_mounts
+        });
+        let prepared = match reusable {
+            Some(prepared) => prepared,
+            None => PreparedRestriction {
+                restriction: Restriction::new(AllowedPaths::new(rules, &own_paths))
+                    .map(Arc::new)
+                    .map_err(|error| start_failure(&error))?,
+                own_paths,
+                expires: now + RESTRICTION_LIFETIME,
+            },
         };
-        self.prepared = (!context.has_own_mounts).then(|| (own_paths, Arc::clone(&restriction)));
+        let restriction = Arc::clone(&prepared.restriction);
+        self.prepared = (!context.has_own_mounts).then_some(prepared);
         let directory = match context.sandbox {
             Some((sandbox, _)) => sandbox.into(),
             None => match path_of(context.dir) {

@@ -39,7 +39,7 @@ pub use left_results::read_left_results;
 pub use muster_executor::file_access;
 pub use overlay::{Overlay, OverlayRule};
 pub use owned_job::OwnedJob;
-pub use protected_tasks::{TaskProtection, prolog_software};
+pub use protected_tasks::{TaskProtection, allow_prolog_software};
 pub use shared_specs::TaskSettings;
 pub use translate::{BaseEnv, EnvSource};
 

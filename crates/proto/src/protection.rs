@@ -178,14 +178,18 @@ impl fmt::Display for Unconfinable {
         let cause = match self.obstacle {
             Obstacle::Image => "a task in a container image cannot be confined",
             Obstacle::SeveralNodes => "a task that spans nodes cannot be confined",
-            Obstacle::InPlace => {
-                "a task that runs in place cannot be confined (it also needs its submitter's own Unix account)"
-            }
+            Obstacle::InPlace => "a task that runs in place cannot be confined",
             Obstacle::OldKernel => {
                 "their kernel cannot confine a task (that needs Landlock of Linux 6.2)"
             }
         };
         match &self.guest {
+            // Trust does not let a task run in another account's directory.
+            Some(guest) if self.obstacle == Obstacle::InPlace => write!(
+                f,
+                "the workers do not trust {guest}, and {cause}; submit it without --in-place, or \
+                 start them with `--trust {guest}` if they run under your own Unix account"
+            ),
             Some(guest) => write!(
                 f,
                 "the workers do not trust {guest}, and {cause}; their owner can give the worker, \

@@ -40,8 +40,11 @@ pub(super) struct LandlockRules(OwnedFd);
 
 impl LandlockRules {
     /// Returns the rules for a namespace, whose mounts cover the hidden paths and kernel settings.
-    pub fn in_namespace(paths: &AllowedPaths) -> io::Result<LandlockRules> {
-        LandlockRules::new(paths, &[], AccessFs::WriteFile | AccessFs::Truncate)
+    pub fn in_namespace(
+        paths: &AllowedPaths,
+        scratch_dirs: &[OwnedFd],
+    ) -> io::Result<LandlockRules> {
+        LandlockRules::new(paths, &[], scratch_dirs, AccessFs::WriteFile | AccessFs::Truncate)
     }
 
     /// Returns the rules for a process that sees all of the host's mounts.
@@ -52,12 +55,13 @@ impl LandlockRules {
         } else {
             AccessFs::WriteFile | AccessFs::Truncate
         };
-        LandlockRules::new(paths, &hidden, in_proc)
+        LandlockRules::new(paths, &hidden, &[], in_proc)
     }
 
     fn new(
         paths: &AllowedPaths,
         hidden: &[PathBuf],
+        scratch_dirs: &[OwnedFd],
         in_proc: BitFlags<AccessFs>,
     ) -> io::Result<LandlockRules> {
         let create = || -> Result<RulesetCreated, RulesetError> {
@@ -70,6 +74,9 @@ impl LandlockRules {
             }
             for (path, access) in &paths.own {
                 allow(&mut rules, path, rights_of(*access))?;
+            }
+            for dir in scratch_dirs {
+                (&mut rules).add_rule(PathBeneath::new(dir, rights_of(Access::Write)))?;
             }
             allow(&mut rules, Path::new(PROCESSES), in_proc)?;
             Ok(rules)

@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{OpenOptionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::CWD;
@@ -18,7 +18,7 @@ use rustix::mount::{
 use rustix::process::Pid;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use super::{Access, AllowedPaths, PROCESSES, TERMINALS, is_privileged};
+use super::{Access, AllowedPaths, DEVICES, PROCESSES, TERMINALS, is_privileged};
 use crate::sys::{self, Reaped, WaitMode};
 
 /// A prepared mount namespace, and the user namespace that owns it.
@@ -26,32 +26,52 @@ use crate::sys::{self, Reaped, WaitMode};
 pub(super) struct Namespace {
     user: OwnedFd,
     mounts: OwnedFd,
+    /// The namespace's own [`SCRATCH_DIRS`].
+    pub scratch_dirs: Vec<OwnedFd>,
 }
+
+/// The directories that programs write to without being told. The namespace has its own, in memory.
+const SCRATCH_DIRS: [&str; 3] = ["/dev/shm", "/tmp", "/var/tmp"];
+/// An unreadable file in the new root, which exists while files are being covered.
+const DENIED_FILE: &str = "/denied";
 
 /// What is mounted at a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Mount {
-    /// An empty directory or file.
+    /// A directory that cannot be listed, or a file that cannot be read.
     Cover,
     /// The host's tree.
     Tree(Access),
-    SharedMemory,
+    Scratch,
     Terminals,
 }
 
 impl Namespace {
     /// Builds the namespace in a child process. This process must be single-threaded.
     pub fn create(paths: &AllowedPaths) -> io::Result<Namespace> {
-        // The child shares the descriptor table, and replaces these two placeholders.
+        // The child shares the descriptor table, and replaces these placeholders.
         let placeholder = || File::open("/").map(OwnedFd::from);
-        let mut namespace = Namespace { user: placeholder()?, mounts: placeholder()? };
+        let mounts = plan_mounts(paths);
+        let scratch_paths = mounts.iter().filter(|(_, kind)| *kind == Mount::Scratch);
+        let mut namespace = Namespace {
+            user: placeholder()?,
+            mounts: placeholder()?,
+            scratch_dirs: scratch_paths
+                .clone()
+                .map(|_| placeholder())
+                .collect::<io::Result<_>>()?,
+        };
         let flags = libc::c_long::from(libc::CLONE_FILES | libc::SIGCHLD);
         // SAFETY: without `CLONE_VM`, `clone` copies the memory like `fork`. No other thread can
         // hold a lock, and the child exits without dropping the parent's values.
         match unsafe { libc::syscall(libc::SYS_clone, flags, 0_usize, 0_usize, 0_usize, 0_usize) } {
             -1 => Err(io::Error::last_os_error()),
             0 => {
-                let result = namespace.unshare().and_then(|()| build_root(paths));
+                let result = namespace.unshare().and_then(|()| {
+                    build_root(paths, &mounts)?;
+                    let mut kept_dirs = scratch_paths.zip(&mut namespace.scratch_dirs);
+                    kept_dirs.try_for_each(|((path, _), kept)| open_as(path, kept))
+                });
                 sys::exit_immediately(result.is_err().into())
             }
             pid => match sys::reap(Pid::from_raw(pid as i32), WaitMode::Block)? {
@@ -84,49 +104,48 @@ impl Namespace {
             sys::map_user(uid, gid)?;
         }
         for (name, kept) in [("user", &mut self.user), ("mnt", &mut self.mounts)] {
-            rustix::io::dup3(
-                File::open(format!("/proc/self/ns/{name}"))?,
-                kept,
-                DupFlags::CLOEXEC,
-            )?;
+            open_as(&Path::new("/proc/self/ns").join(name), kept)?;
         }
         // File systems that the host mounts on demand still appear.
         Ok(mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?)
     }
 }
 
+/// Opens `path` under the descriptor number of `kept`.
+fn open_as(path: &Path, kept: &mut OwnedFd) -> io::Result<()> {
+    Ok(rustix::io::dup3(File::open(path)?, kept, DupFlags::CLOEXEC)?)
+}
+
 /// Replaces this process's root with one that has only `paths`.
-fn build_root(paths: &AllowedPaths) -> io::Result<()> {
+fn build_root(paths: &AllowedPaths, plan: &[(&Path, Mount)]) -> io::Result<()> {
     let mut links = BTreeMap::new();
     paths.given.iter().for_each(|path| find_links(path, &mut links));
     let is_privileged = is_privileged();
-    let mut mounts = Vec::new();
-    for (path, kind) in plan_mounts(paths) {
-        let is_dir = path.is_dir();
-        let source = match kind {
-            Mount::Tree(_) => Some(clone_tree(path)?),
-            Mount::Cover if !is_dir => Some(clone_tree(Path::new("/dev/null"))?),
-            Mount::Cover | Mount::SharedMemory | Mount::Terminals => None,
-        };
-        mounts.push((path, kind, is_dir, source));
+    let mut sources = Vec::new();
+    for (path, kind) in plan {
+        let tree = matches!(kind, Mount::Tree(_)).then(|| clone_tree(path)).transpose()?;
+        sources.push((path.is_dir(), tree));
     }
     enter_empty_root()?;
-    for (path, kind, is_dir, source) in &mounts {
-        create_mount_point(path, *is_dir)?;
+    File::options().write(true).create_new(true).mode(0).open(DENIED_FILE)?;
+    for (&(path, kind), (is_dir, tree)) in plan.iter().zip(sources) {
+        create_mount_point(path, is_dir)?;
         let flags = MountFlags::NOSUID;
-        match source {
-            Some(tree) => {
-                move_mount(tree, "", CWD, *path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?
+        match tree {
+            Some(tree) => move_mount(tree, "", CWD, path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?,
+            None if !is_dir => mount_bind(DENIED_FILE, path)?,
+            None if kind == Mount::Terminals => {
+                mount("devpts", path, "devpts", flags, c"ptmxmode=666")?
             }
-            None if *kind == Mount::Terminals => {
-                mount("devpts", *path, "devpts", flags, c"ptmxmode=666")?
-            }
-            None => mount("tmpfs", *path, "tmpfs", flags, c"mode=700")?,
+            // The slot's directory may be below a cover, which must therefore be searchable.
+            None if kind == Mount::Cover => mount("tmpfs", path, "tmpfs", flags, c"mode=100")?,
+            None => mount("tmpfs", path, "tmpfs", flags, c"mode=700")?,
         }
-        if *kind == Mount::Tree(Access::Read) && *path != Path::new(PROCESSES) {
+        if kind == Mount::Tree(Access::Read) && path != Path::new(PROCESSES) {
             make_read_only(path, libc::AT_RECURSIVE)?;
         }
     }
+    fs::remove_file(DENIED_FILE)?;
     for (link, target) in links {
         // This fails for a link that is part of a mounted tree, and so exists already.
         let _ =
@@ -135,8 +154,8 @@ fn build_root(paths: &AllowedPaths) -> io::Result<()> {
     if is_privileged {
         protect_kernel_settings()?;
     }
-    let mut covers = mounts.iter().filter(|(_, kind, ..)| *kind == Mount::Cover);
-    covers.try_for_each(|(path, ..)| make_read_only(path, 0))
+    let mut covers = plan.iter().filter(|(_, kind)| *kind == Mount::Cover);
+    covers.try_for_each(|(path, _)| make_read_only(path, 0))
 }
 
 /// Returns the mounts, with each directory before the paths below it.
@@ -144,10 +163,15 @@ fn plan_mounts(paths: &AllowedPaths) -> Vec<(&Path, Mount)> {
     let trees = paths.shared.iter().chain(&paths.own);
     let trees = trees.map(|(path, access)| (path.as_path(), Mount::Tree(*access)));
     let covers = paths.hidden.iter().map(|path| (path.as_path(), Mount::Cover));
-    let private = [("/dev/shm", Mount::SharedMemory), (TERMINALS, Mount::Terminals)];
-    let private = private.into_iter().map(|(path, kind)| (Path::new(path), kind));
-    let mut wanted =
-        Vec::from_iter(trees.chain(covers).chain(private.filter(|(path, _)| path.is_dir())));
+    // An explicitly allowed scratch directory is the host's.
+    let is_allowed = |dir: &Path| {
+        paths.shared.iter().any(|(tree, _)| dir.starts_with(tree) && tree != Path::new(DEVICES))
+    };
+    let scratch = SCRATCH_DIRS.into_iter().map(Path::new).filter(|dir| !is_allowed(dir));
+    let private =
+        scratch.map(|dir| (dir, Mount::Scratch)).chain([(Path::new(TERMINALS), Mount::Terminals)]);
+    let private = private.filter(|(dir, _)| dir.is_dir() && !dir.is_symlink());
+    let mut wanted = Vec::from_iter(trees.chain(covers).chain(private));
     wanted.sort();
     let mut mounts: Vec<(&Path, Mount)> = Vec::new();
     for (path, kind) in wanted {

@@ -47,12 +47,16 @@ impl SlotSupervisor<'_> {
             // A shell exits with 126 or 127 if it cannot start a program.
             ExitReason::Exited(code) => (self.streams.end_of_stderr()?, matches!(code, 126 | 127)),
             ExitReason::Signalled(_) => (self.streams.end_of_stderr()?, false),
-            ExitReason::NotFound | ExitReason::NotExecutable => (String::new(), true),
+            ExitReason::NotFound | ExitReason::NotExecutable => {
+                let program = self.starter.denied_program.clone().unwrap_or_default();
+                (program.display().to_string(), true)
+            }
             ExitReason::NoInterpreter(line) => (line.clone(), true),
             _ => return Ok(false),
         };
         // The command of a function call is the source code of its server.
-        let command = if execution.call.is_some() { "" } else { execution.program().as_str() };
+        let may_be_cause = execution.call.is_none() && (lacks_program || !text.is_empty());
+        let command = if may_be_cause { execution.program().as_str() } else { "" };
         let denied = match paths.find_denied(&text).or_else(|| paths.find_denied(command)) {
             Some(path) => format!("is denied {path}"),
             None if lacks_program => "cannot run the programs of the worker's account".to_owned(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::env;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,67 +26,109 @@ pub(super) fn prolog_variables() -> BTreeSet<String> {
     names.split_whitespace().map(str::to_owned).collect()
 }
 
-/// Returns the software that the variables of this worker's prolog name.
-pub fn prolog_software() -> Vec<PathBuf> {
-    let variables = prolog_variables().into_iter();
-    let variables = Vec::from_iter(variables.filter_map(|name| Some((variable(&name)?, name))));
+/// Lets tasks read the software that the variables of this worker's prolog name.
+pub fn allow_prolog_software(access: &mut FileAccess) {
     let earlier_paths = variable(PATHS_BEFORE_PROLOG).unwrap_or_default();
     let home = env::home_dir().and_then(|home| home.canonicalize().ok()).unwrap_or_default();
-    let mut software = Vec::new();
-    for (value, name) in &variables {
+    let mut software = Software { home, paths: BTreeSet::new() };
+    for name in prolog_variables() {
+        let value = variable(&name).unwrap_or_default();
         let is_root =
             ROOT_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) || name.starts_with("EBROOT");
-        if is_root && ["bin", "lib", "lib64"].iter().any(|dir| Path::new(value).join(dir).is_dir())
+        if is_root && ["bin", "lib", "lib64"].iter().any(|dir| Path::new(&value).join(dir).is_dir())
         {
-            add_installation(Path::new(value), &home, &mut software);
-            software.push(value.into());
+            software.add(Path::new(&value));
+            software.add_installation(Path::new(&value));
         } else if SEARCH_PATHS.contains(&name.as_str()) {
             let count = |list: &str, entry| list.split(':').filter(|other| *other == entry).count();
             for entry in value.split(':') {
-                // The account's own directories count only if the prolog has added them.
-                if count(value, entry) > count(&earlier_paths, entry) || !is_own(Path::new(entry)) {
-                    add_search_directory(Path::new(entry), &home, &mut software);
+                let dir = Path::new(entry);
+                if count(&value, entry) > count(&earlier_paths, entry) {
+                    software.add_search_directory(dir);
+                    software.add_link_targets(dir);
+                } else if dir.parent().is_some_and(is_public_package) {
+                    // Loading a module does not change the path if the module was loaded already.
+                    software.add_search_directory(dir);
                 }
             }
         }
     }
-    software.retain(|path| path.is_absolute() && !is_personal(path, &home));
-    software.sort();
-    software.dedup();
-    software
-}
-
-/// Adds an entry of a search path and, for a directory such as `PREFIX/bin`, its installation.
-fn add_search_directory(dir: &Path, home: &Path, software: &mut Vec<PathBuf>) {
-    software.push(dir.to_owned());
-    if ["bin", "sbin", "lib", "lib64"].iter().any(|name| dir.ends_with(name))
-        && let Some(prefix) = dir.parent()
-    {
-        add_installation(prefix, home, software);
+    for path in &software.paths {
+        // A directory of the user's code often has `.env` or `.git`.
+        if is_own(path) {
+            let is_hidden = |entry: &PathBuf| {
+                entry.file_name().is_some_and(|name| name.as_bytes().starts_with(b"."))
+                    && !software.paths.iter().any(|other| other.starts_with(entry))
+            };
+            access.hidden.extend(entries(path).filter(is_hidden).map(Into::into));
+        }
+        access.readable.push(path.into());
     }
 }
 
-/// Adds the software below `prefix`. In a directory of the account, that is only the usual parts of
-/// an installation, because the directory may also hold private files.
-fn add_installation(prefix: &Path, home: &Path, software: &mut Vec<PathBuf>) {
-    if is_personal(prefix, home) {
-        software.extend(["lib", "lib64"].map(|part| prefix.join(part)));
-    } else {
-        software.extend(INSTALLATION_PARTS.map(|part| prefix.join(part)));
-        if !is_own(prefix) && !is_shared_with_group(prefix) {
-            software.push(prefix.to_owned());
+/// The paths of software that have been found so far.
+struct Software {
+    home: PathBuf,
+    paths: BTreeSet<PathBuf>,
+}
+
+impl Software {
+    /// Returns whether `path` is new, and has been added.
+    fn add(&mut self, path: &Path) -> bool {
+        path.is_absolute() && !is_personal(path, &self.home) && self.paths.insert(path.to_owned())
+    }
+
+    /// Adds an entry of a search path and, for a directory such as `PREFIX/bin`, its installation.
+    fn add_search_directory(&mut self, dir: &Path) {
+        if self.add(dir)
+            && ["bin", "sbin", "lib", "lib64"].iter().any(|name| dir.ends_with(name))
+            && let Some(prefix) = dir.parent()
+        {
+            self.add_installation(prefix);
         }
     }
-    // A virtual environment runs the interpreter of another installation.
-    if prefix.join("pyvenv.cfg").exists()
-        && let Ok(python) = prefix.join("bin/python").canonicalize()
-        && let Some(dir) = python.parent().filter(|dir| !software.iter().any(|known| known == dir))
-    {
-        add_search_directory(dir, home, software);
+
+    /// Adds the programs to which the links in `dir` lead, as in the directories of pipx and Spack.
+    fn add_link_targets(&mut self, dir: &Path) {
+        let links = entries(dir).filter(|entry| dir.ends_with("bin") && entry.is_symlink());
+        for target in
+            links.filter_map(|link| link.canonicalize().ok()).filter(|target| target.is_file())
+        {
+            match target.parent().filter(|parent| parent.ends_with("bin")) {
+                Some(parent) => self.add_search_directory(parent),
+                None => drop(self.add(&target)),
+            }
+        }
+    }
+
+    /// Adds the software below `prefix`. Unless that is a public package, it may also hold private
+    /// files, so only the usual parts of an installation count.
+    fn add_installation(&mut self, prefix: &Path) {
+        let parts: &[&str] = if is_public_package(prefix) {
+            &[""]
+        } else if is_personal(prefix, &self.home) {
+            &["lib", "lib64"]
+        } else {
+            &INSTALLATION_PARTS
+        };
+        for part in parts {
+            self.add(&prefix.join(part));
+        }
+        // A virtual environment runs the interpreter of another installation.
+        if prefix.join("pyvenv.cfg").exists()
+            && let Ok(python) = prefix.join("bin/python").canonicalize()
+            && let Some(dir) = python.parent()
+        {
+            self.add_search_directory(dir);
+        }
     }
 }
 
-/// Returns whether `path` is the home directory, above it, or `~/.local`.
+fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+/// Returns whether `path` is missing, the home directory, above it, or `~/.local`.
 fn is_personal(path: &Path, home: &Path) -> bool {
     path.canonicalize().map_or(true, |path| home.starts_with(&path) || path == home.join(".local"))
 }
@@ -94,9 +137,18 @@ fn is_own(path: &Path) -> bool {
     path.metadata().is_ok_and(|metadata| metadata.uid() == rustix::process::geteuid().as_raw())
 }
 
-/// Returns whether the account reaches `path` only as a member of a group, as in a lab's directory.
-fn is_shared_with_group(path: &Path) -> bool {
-    path.ancestors().any(|dir| dir.metadata().is_ok_and(|metadata| metadata.mode() & 0o001 == 0))
+/// Returns whether `prefix` looks like `/apps/gcc/12.2`: its name has a version number, it belongs to
+/// another account, and every user of the host can reach it.
+fn is_public_package(prefix: &Path) -> bool {
+    let is_version =
+        |part: &[u8]| part[0].is_ascii_digit() && part[1] == b'.' && part[2].is_ascii_digit();
+    let has_version = prefix.file_name().is_some_and(|name| {
+        name.as_bytes().windows(3).any(is_version)
+            || name.as_bytes().first().is_some_and(u8::is_ascii_digit)
+    });
+    let is_searchable =
+        |dir: &Path| dir.metadata().is_ok_and(|metadata| metadata.mode() & 0o001 != 0);
+    has_version && !is_own(prefix) && prefix.ancestors().all(is_searchable)
 }
 
 /// The endings of variables that name a whole installation, such as `CONDA_PREFIX`.

@@ -362,9 +362,9 @@ mod tests {
         );
         assert!(plain.contains("return 22 times: a worker or site could not run"), "{plain}");
         assert_eq!(plain.matches(" attempts").count(), 1, "{plain}");
-        assert!(!plain.contains("epoch") && !plain.contains("keys"), "{plain}");
+        assert!(!plain.contains("epoch") && !plain.contains("trust"), "{plain}");
         assert!(render(false, true).contains("trust  2 workers: "));
-        assert!(render(true, false).contains("epoch  3") && render(true, false).contains("keys"));
+        assert!(render(true, false).contains("epoch  3") && render(true, false).contains("trust"));
     }
 
     fn project() -> LiveProject {
