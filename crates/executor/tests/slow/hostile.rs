@@ -196,7 +196,7 @@ impl Fixture {
         let stdout = String::from_utf8(self.world.contents(stdout_digest)).expect("text");
         // Expect the contents of both inputs, the sandbox's listing and mode, the listing of the
         // sandbox's parent (the slot directory), and 400 lines of filler.
-        let slot_listing = "box\nerr\nout\ntmp\n";
+        let slot_listing = ".stderr\n.stdout\nbox\ntmp\n";
         let expected = format!(
             "{SMALL_CONTENTS}{}in\nlarge\n700\n{slot_listing}{}",
             large_contents(),
@@ -302,7 +302,7 @@ const EXIT_UNSUPPORTED: i32 = 77;
 
 /// The task that runs after each case. It prints its inputs and its slot's contents, writes a long
 /// stream, and creates an output.
-const FOLLOW_UP_SCRIPT: &str = "cat in large; ls -A; stat -c %a .; [ -z \"$(ls -A $TMPDIR)\" ] || exit 1; ls -A .. | grep -v copies; \
+const FOLLOW_UP_SCRIPT: &str = "cat in large; ls -A; stat -c %a .; [ -z \"$(ls -A $TMPDIR)\" ] || exit 1; LC_ALL=C ls -A .. | grep -v copies; \
     i=0; while [ $i -lt 400 ]; do i=$((i+1)); echo 0123456789abcdef; done; echo left > left";
 
 #[test]

@@ -49,7 +49,7 @@ fn inaccessible_output_is_reported_as_unreadable() {
         case("closed/sandbox", "echo 1 > out; chmod 0 . ", &["out"])
             .expect_missing("out", Unreadable),
         case("closed/slot", "echo 1 > out; chmod 0 ..", &["out"]).expect_output("out", "1\n"),
-        case("closed/streams", "chmod 0 ../out ../err; seq 10", &[]),
+        case("closed/streams", "chmod 0 ../.stdout ../.stderr; seq 10", &[]),
     ]
     .map(|case| case.needs(OrdinaryUser));
     run_cases_in(Fixture::confined("closed", Confinement::Subreaper), "closed", &cases);

@@ -1,7 +1,7 @@
 //! Tests with tasks that tamper with their sandbox, or leave entries in it that are hard to remove.
 //!
 //! A script starts in the sandbox `slots/0/box`, with the inputs `in` and `large`. So `../box` is
-//! the sandbox and `../../0` is the slot's directory. The files `../out` and `../err` capture the
+//! the sandbox and `../../0` is the slot's directory. The files `../.stdout` and `../.stderr` capture the
 //! standard streams.
 //!
 //! Each case has a name, a script and a list of declared outputs. In a name, "it" is the sandbox:
@@ -37,7 +37,7 @@ fn worker_starts_despite_hostile_leftovers() {
         ("start/box-is-a-link", "mkdir -p slots/0; ln -s $PROTECTED/box slots/0/box"),
         (
             "start/streams-are-links",
-            "mkdir -p slots/0; ln -s $PROTECTED/precious slots/0/out; ln -s $PROTECTED slots/0/err",
+            "mkdir -p slots/0; ln -s $PROTECTED/precious slots/0/.stdout; ln -s $PROTECTED slots/0/.stderr",
         ),
         (
             "start/closed-doors",
@@ -168,8 +168,12 @@ fn immutable_flag_cases() -> Vec<Case> {
             .needs(Root),
         case("sandbox/immutable-itself", "touch a; chattr +i . .. || exit 77", &[]).needs(Root),
         case("sandbox/immutable-input", "chattr +i in large || exit 77", &[]).needs(Root),
-        case("sandbox/immutable-streams", "echo 1; chattr +a ../out ../err || exit 77", &[])
-            .needs(Root),
+        case(
+            "sandbox/immutable-streams",
+            "echo 1; chattr +a ../.stdout ../.stderr || exit 77",
+            &[],
+        )
+        .needs(Root),
     ]
 }
 
@@ -202,7 +206,7 @@ fn mount_cases() -> Vec<Case> {
             .needs(Mounts),
         case(
             "sandbox/mounted-over-stream",
-            "mount --bind $PROTECTED/precious ../out || exit 77",
+            "mount --bind $PROTECTED/precious ../.stdout || exit 77",
             &[],
         )
         .needs(Mounts),

@@ -1,4 +1,4 @@
-//! Tests with tasks that tamper with `../out` and `../err`, the files that capture their standard
+//! Tests with tasks that tamper with `../.stdout` and `../.stderr`, the files that capture their standard
 //! streams. The next task must get fresh streams, and the directory `$PROTECTED` must not change.
 //!
 //! Each case has a name, a script and a list of declared outputs. In a name, `link-for-it` means
@@ -34,35 +34,47 @@ fn a_stream_is_captured_even_if_its_file_is_removed() {
 
 fn replaced_file_cases() -> Vec<Case> {
     vec![
-        case("stream/link-for-it", "rm ../out; ln -s $PROTECTED/precious ../out; seq 10000", &[]),
+        case(
+            "stream/link-for-it",
+            "rm ../.stdout; ln -s $PROTECTED/precious ../.stdout; seq 10000",
+            &[],
+        ),
         case(
             "stream/dangling-link-for-it",
-            "rm ../out; ln -s $PROTECTED/new ../out; seq 10000",
+            "rm ../.stdout; ln -s $PROTECTED/new ../.stdout; seq 10000",
             &[],
         ),
         case(
             "stream/directory-for-it",
-            "rm ../out; mkdir -p ../out/d; ln -s $PROTECTED ../out/l; seq 10000",
+            "rm ../.stdout; mkdir -p ../.stdout/d; ln -s $PROTECTED ../.stdout/l; seq 10000",
             &[],
         ),
-        case("stream/pipe-for-it", "rm ../out ../err; mkfifo ../out ../err; seq 10000", &[]),
-        case("stream/file-for-it", "rm ../out; echo forged > ../out; seq 10000", &[]),
-        case("stream/hard-link-for-it", "ln -f $PROTECTED/precious ../out; seq 10000", &[]),
-        case("stream/device-for-it", "rm ../out; mknod ../out c 1 5 || exit 77; seq 10000", &[])
-            .needs(Root),
+        case(
+            "stream/pipe-for-it",
+            "rm ../.stdout ../.stderr; mkfifo ../.stdout ../.stderr; seq 10000",
+            &[],
+        ),
+        case("stream/file-for-it", "rm ../.stdout; echo forged > ../.stdout; seq 10000", &[]),
+        case("stream/hard-link-for-it", "ln -f $PROTECTED/precious ../.stdout; seq 10000", &[]),
+        case(
+            "stream/device-for-it",
+            "rm ../.stdout; mknod ../.stdout c 1 5 || exit 77; seq 10000",
+            &[],
+        )
+        .needs(Root),
     ]
 }
 
 fn modified_file_cases() -> Vec<Case> {
     vec![
-        case("stream/removed-and-little-said", "rm ../out ../err; seq 10", &[]),
-        case("stream/removed-and-nothing-said", "rm ../out ../err", &[]),
-        case("stream/another-name", "ln ../out ../../kept; seq 10", &[]),
-        case("stream/mode-0", "chmod 0 ../out; seq 10", &[]),
-        case("stream/truncated", "seq 10; truncate -s 0 ../out; seq 10", &[]),
-        case("stream/all-hole", "truncate -s 8T ../out || exit 77", &[])
+        case("stream/removed-and-little-said", "rm ../.stdout ../.stderr; seq 10", &[]),
+        case("stream/removed-and-nothing-said", "rm ../.stdout ../.stderr", &[]),
+        case("stream/another-name", "ln ../.stdout ../../kept; seq 10", &[]),
+        case("stream/mode-0", "chmod 0 ../.stdout; seq 10", &[]),
+        case("stream/truncated", "seq 10; truncate -s 0 ../.stdout; seq 10", &[]),
+        case("stream/all-hole", "truncate -s 8T ../.stdout || exit 77", &[])
             .expect_exit(ExitReason::TooMuchOutput),
-        case("stream/append-only", "chattr +a ../out || exit 77; seq 10000", &[]).needs(Root),
+        case("stream/append-only", "chattr +a ../.stdout || exit 77; seq 10000", &[]).needs(Root),
         case("stream/closed", "exec 1>&- 2>&-; mkdir d; ln -s $PROTECTED d/l", &[]),
     ]
 }
@@ -74,8 +86,10 @@ fn long_stream_is_stored_even_if_its_file_is_replaced() {
     for replace_command in
         ["ln -s $PROTECTED/precious", "mkdir", "mkfifo", "ln $PROTECTED/precious", "touch"]
     {
-        let execution = fixture
-            .build_execution(&format!("rm ../out; {replace_command} ../out; seq 10000"), &[]);
+        let execution = fixture.build_execution(
+            &format!("rm ../.stdout; {replace_command} ../.stdout; seq 10000"),
+            &[],
+        );
         let finished = fixture.supervisor.run(&execution);
         let stdout_digest = finished.stdout.file.expect("long stdout is saved in the store");
         assert!(fixture.world.contents(stdout_digest) == expected.as_bytes(), "{replace_command}");
