@@ -136,7 +136,19 @@ def qdel(ids: list[str]) -> None:
 
 def qsig(words: list[str]) -> None:
     _, action, id = words
-    signal_job(id, {"suspend": "STOP", "resume": "CONT"}.get(action, action))
+    if action == "suspend":
+        suspend(id)
+    else:
+        signal_job(id, "CONT" if action == "resume" else action)
+
+
+def suspend(id: str) -> None:
+    """Stops a job's processes, including those that were forked while `pkill` listed their parents."""
+    listing = ["pgrep", "--session", (STATE / f"{id}.session").read_text()]
+    stopped = None
+    while (processes := subprocess.run(listing, capture_output=True, check=False).stdout) != stopped:
+        signal_job(id, "STOP")
+        stopped = processes
 
 
 def pbsnodes(words: list[str]) -> None:
