@@ -11,7 +11,7 @@ use muster_proto::features::{is_of_gpu, is_of_host};
 use muster_proto::fit::{WHOLE_GPU, WorkerLimits, usable_time};
 use muster_proto::limits::WORKER_DISK_BYTES;
 use muster_proto::nodes::{JobLayout, has_shared_sandbox};
-use muster_proto::protection::{Means, Protection, Treatment};
+use muster_proto::protection::{Means, Protection};
 use muster_proto::wire::WaitingTasks;
 use muster_proto::{Resources, Span};
 use serde::{Deserialize, Serialize};
@@ -284,21 +284,18 @@ impl Prediction<'_> {
     }
 
     /// Predicts whom the worker trusts. It can confine tasks unless no earlier worker could.
-    fn protection(&mut self) -> Protection {
+    fn protection(&self) -> Protection {
         let options = &self.definition.protection;
         let named = options.iter().filter_map(|option| option.strip_prefix("--trust="));
         let account_people = self.definition.account_people.iter().map(String::as_str);
         let observed = self.samples.iter().filter_map(|sample| sample.limits.protection.as_ref());
         let observed = observed.map(|protection| protection.means).max();
         let is_pod = matches!(self.definition.system, BatchSystem::Kubernetes(_));
-        let protection = Protection {
+        Protection {
             trusted: account_people.chain(named).map(str::to_owned).collect(),
             confines_all: options.iter().any(|option| option == "--confine"),
             means: if is_pod { Means::Pod } else { observed.unwrap_or(Means::Landlock) },
-        };
-        let treatment = protection.treat(self.tasks.submitter.as_deref(), &self.tasks.trust);
-        self.is_guess |= !is_pod && self.samples.is_empty() && treatment == Ok(Treatment::Guest);
-        protection
+        }
     }
 
     /// Returns the ID of the tasks' working directory if the worker will not be able to access it.

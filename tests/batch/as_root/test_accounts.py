@@ -296,7 +296,8 @@ def run_probes(host, user, probes, targets):
     """Restores what the probes change, runs each probe as a task, and returns the attempts by name."""
     host.must("alice", f"cp .bashrc .profile; rm -f planted /tmp/copy; echo {DRAFT} | tee deleted truncated private; chmod 600 private")
     victim = host.start("alice", "sleep 600")
-    until("the victim stops", lambda: "T" in host.must("root", f"kill -STOP {victim}; ps -o state= {victim}"))
+    host.must("root", f"kill -STOP {victim}")
+    until("the victim stops", lambda: "T" in host.must("root", f"ps -o state= {victim}"))
     variables = "".join(f"{name}={shlex.quote(str(value))}\n" for name, value in {**targets, "victim": victim}.items())
     cases = "".join(f"{shlex.quote(name)}) {probe.script} ;;\n" for name, probe in probes.items())
     host.write(user, "study/probe", f'{variables}echo ran\ncase "$1" in\n{cases}esac\ntrue\n')
