@@ -42,17 +42,24 @@ impl SlotSupervisor<'_> {
         let Some(paths) = &self.starter.confined_to else {
             return Ok(false);
         };
-        let (text, lacks_program) = match reason {
-            ExitReason::Exited(0) => return Ok(false),
-            // A shell exits with 126 or 127 if it cannot start a program.
-            ExitReason::Exited(code) => (self.streams.end_of_stderr()?, matches!(code, 126 | 127)),
-            ExitReason::Signalled(_) => (self.streams.end_of_stderr()?, false),
-            ExitReason::NotFound | ExitReason::NotExecutable => {
-                let program = self.starter.denied_program.clone().unwrap_or_default();
-                (program.display().to_string(), true)
-            }
-            ExitReason::NoInterpreter(line) => (line.clone(), true),
-            _ => return Ok(false),
+        // A shell exits with 126 or 127 if it cannot start a program.
+        let lacks_program = matches!(
+            reason,
+            ExitReason::Exited(126 | 127)
+                | ExitReason::NotFound
+                | ExitReason::NotExecutable
+                | ExitReason::NoInterpreter(_)
+        );
+        let text = if let ExitReason::NoInterpreter(line) = reason {
+            line.clone()
+        } else if let Some(program) = &self.starter.denied_program {
+            program.display().to_string()
+        } else if lacks_program
+            || matches!(reason, ExitReason::Exited(1..) | ExitReason::Signalled(_))
+        {
+            self.streams.end_of_stderr()?
+        } else {
+            return Ok(false);
         };
         // The command of a function call is the source code of its server.
         let may_be_cause = execution.call.is_none() && (lacks_program || !text.is_empty());
