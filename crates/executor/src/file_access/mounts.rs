@@ -127,7 +127,7 @@ fn build_root(paths: &AllowedPaths, plan: &[(&Path, Mount)]) -> io::Result<()> {
         sources.push((path.is_dir(), tree));
     }
     enter_empty_root()?;
-    File::options().write(true).create_new(true).mode(0).open(DENIED_FILE)?;
+    File::options().write(true).create_new(true).mode(0o000).open(DENIED_FILE)?;
     for (&(path, kind), (is_dir, tree)) in plan.iter().zip(sources) {
         create_mount_point(path, is_dir)?;
         let flags = MountFlags::NOSUID;
