@@ -183,6 +183,18 @@ fn a_guest_runs_linked_programs_of_the_prolog_but_reads_nothing_beside_them() {
 }
 
 #[test]
+fn only_an_existing_denied_path_is_reported_even_if_the_task_succeeds() {
+    let hosts = Hosts::new();
+    let (_owner, carol, _daemons) = start(&hosts, "");
+
+    let pipeline = run(&carol, "", "ls /var/log | wc -l").ended_with(0);
+    let typo = run(&carol, "", "ls /var/typo/log").ended_with(1);
+
+    assert!(pipeline.stderr.contains("is denied /var/log"), "{pipeline:?}");
+    assert!(!typo.stderr.contains("confined"), "{typo:?}");
+}
+
+#[test]
 fn a_slot_keeps_no_input_for_another_person() {
     let hosts = Hosts::new();
     let (owner, carol, _daemons) = start(&hosts, "--cores 1");

@@ -100,12 +100,11 @@ impl AllowedPaths {
         })
     }
 
-    /// Returns the last absolute path in `text` that may not be read. The disk is not consulted, so
-    /// the answer does not tell a task which files exist.
-    pub(super) fn find_denied<'a>(&self, text: &'a str) -> Option<&'a str> {
+    /// Returns the absolute paths in `text` that may not be read, the last one first.
+    pub(super) fn denied_in<'a>(&self, text: &'a str) -> impl Iterator<Item = &'a str> {
         let is_separator =
             |c: char| c.is_whitespace() || c.is_control() || "'\"`‘’:;,=()<>".contains(c);
-        text.rsplit(is_separator).find(|word| {
+        text.rsplit(is_separator).filter(|word| {
             let path = Path::new(word);
             word.strip_prefix('/').is_some_and(|rest| rest.starts_with(char::is_alphanumeric))
                 && !self.allows(path, Access::Read)
@@ -217,7 +216,7 @@ mod tests {
             ("File \"/usr/lib/a.py\"\nOSError: [Errno 2] '/srv/b'\n", Some("/srv/b")),
             ("/bin/sh: /data/c: bad; see https://example.org/d, 1 / 2 or e/f", None),
         ] {
-            assert_eq!(paths.find_denied(text), denied);
+            assert_eq!(paths.denied_in(text).next(), denied);
         }
     }
 }

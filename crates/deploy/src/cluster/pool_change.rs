@@ -198,5 +198,5 @@ fn describe(pool: &Definition) -> String {
 /// How long to wait for queued jobs to be cancelled: enough for the foreman to poll the batch
 /// system three times.
 const CANCEL_TIMEOUT: Span = Span::secs(45);
-/// The time in which a pool tells its foreman of the jobs that it has retired: several of its rounds.
-const RETIREMENT_DELAY: Span = Span::secs(3);
+/// The time in which a pool tells its foreman of the jobs that it has retired, and ends the idle ones.
+const RETIREMENT_DELAY: Span = Span::secs(10);

@@ -1,6 +1,8 @@
 //! What a slot does for confined tasks, besides starting them with a restriction.
 
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 
 use super::SlotSupervisor;
 use crate::message::{ExecutionSpec, ExitReason, FinishedExecution, SharedSpec};
@@ -32,8 +34,8 @@ impl SlotSupervisor<'_> {
         Ok(finished)
     }
 
-    /// Adds a line to the standard error of a confined task that has failed, if its last messages or
-    /// its command have a denied path, or if it lacks a program. Returns whether it did.
+    /// Adds a line to the standard error of a confined task whose last messages name a denied path.
+    /// For a failed task, its command and a missing program count too. Returns whether it did.
     pub(super) fn explain_denied_path(
         &mut self,
         execution: &ExecutionSpec,
@@ -55,18 +57,25 @@ impl SlotSupervisor<'_> {
         } else if let Some(program) = &self.starter.denied_program {
             program.display().to_string()
         } else if lacks_program
-            || matches!(reason, ExitReason::Exited(1..) | ExitReason::Signalled(_))
+            || matches!(reason, ExitReason::Exited(_) | ExitReason::Signalled(_))
         {
             self.streams.end_of_stderr()?
         } else {
             return Ok(false);
         };
+        // A pipeline succeeds although its first command could not read a file. However, successful
+        // tasks also print paths that they never open, so only a file that exists counts for them.
+        let has_succeeded = *reason == ExitReason::Exited(0);
+        let is_cause = |path: &&str| exists_publicly(Path::new(path)).unwrap_or(!has_succeeded);
         // The command of a function call is the source code of its server.
-        let may_be_cause = execution.call.is_none() && (lacks_program || !text.is_empty());
-        let command = if may_be_cause { execution.program().as_str() } else { "" };
-        let denied = match paths.find_denied(&text).or_else(|| paths.find_denied(command)) {
+        let reads_command =
+            execution.call.is_none() && !has_succeeded && (lacks_program || !text.is_empty());
+        let command = if reads_command { execution.program().as_str() } else { "" };
+        let denied = match paths.denied_in(&text).chain(paths.denied_in(command)).find(is_cause) {
             Some(path) => format!("is denied {path}"),
-            None if lacks_program => "cannot run the programs of the worker's account".to_owned(),
+            None if lacks_program => {
+                "sees only the programs of the system and of the pool's prolog".to_owned()
+            }
             None => return Ok(false),
         };
         let mut message = format!(
@@ -79,4 +88,16 @@ impl SlotSupervisor<'_> {
         self.streams.add_message(&message);
         Ok(true)
     }
+}
+
+/// Returns whether `path` exists, or `None` if other users of the host could not find that out. A
+/// missing file in a directory of this account may be one that the task wanted to write.
+fn exists_publicly(path: &Path) -> Option<bool> {
+    let mut dirs = path.ancestors().skip(1).filter_map(|dir| dir.metadata().ok());
+    if !dirs.all(|dir| dir.mode() & 0o001 != 0) {
+        return None;
+    }
+    let is_creatable =
+        || rustix::fs::access(path.parent().unwrap_or(path), rustix::fs::Access::WRITE_OK).is_ok();
+    if path.exists() { Some(true) } else { (!is_creatable()).then_some(false) }
 }

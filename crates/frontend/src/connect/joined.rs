@@ -68,7 +68,8 @@ pub fn projects(keys: Option<&Path>) -> Vec<String> {
     names
 }
 
-fn registered_projects(keys: Option<&Path>) -> Option<Vec<String>> {
+/// Returns the projects in the catalog, or `None` if no catalog answers. This call blocks.
+pub fn registered_projects(keys: Option<&Path>) -> Option<Vec<String>> {
     if let Some(route) = host(keys).and_then(|host| host.route()) {
         super::ssh_login::ensure_open(&keys.map(Path::to_owned).or_else(|| dirs::keys().ok())?);
         if let Some(names) = block_on(tunnelled_projects(&route)).ok()? {

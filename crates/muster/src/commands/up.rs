@@ -69,6 +69,7 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     let site = has_site.then(|| plan_site(SiteKind::OfProject)).transpose()?;
     let service_manager = Manager::find_persistent();
     prepare_catalog(name, service_manager)?;
+    stop_unregistered_master(name)?;
     // If this host was just restored from a backup, take over from the host that it replaces.
     print_steps(replace_host::finish(service_manager, name)?)?;
     let started = Daemon::master(name)?.start(service_manager, &["master", "--project", name])?;
@@ -122,6 +123,19 @@ fn prepare_catalog(name: &str, service_manager: Manager) -> Result<ExitCode, Com
         }
     }
     print_steps(Daemon::catalog()?.start_if_installed(service_manager)?)
+}
+
+/// Stops an invited person's master if it was started before there was a catalog, because no site
+/// can find it. `up` then starts it again.
+fn stop_unregistered_master(name: &str) -> Result<(), CommandError> {
+    if let Some(service) = &Daemon::master(name)?.installed
+        && joined::host(None).is_some()
+        && joined::registered_projects(None)
+            .is_some_and(|names| names.iter().all(|other| other != name))
+    {
+        services::stop_process(service)?;
+    }
+    Ok(())
 }
 
 fn has_catalog_variable() -> bool {
