@@ -115,7 +115,7 @@ pub struct Definition {
     pub resumed: u32,
 }
 
-fn only_owner() -> Vec<String> {
+pub(crate) fn only_owner() -> Vec<String> {
     vec![muster_proto::served_people::OWNER.to_owned()]
 }
 

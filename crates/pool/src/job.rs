@@ -62,6 +62,9 @@ pub struct Job {
     /// The [`Definition::protection`](crate::Definition::protection) with which the job was submitted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub protection: Vec<String>,
+    /// The [`Definition::account_people`](crate::Definition::account_people) at that time.
+    #[serde(default = "crate::definition::only_owner")]
+    pub(crate) account_people: Vec<String>,
     /// Number of connected workers.
     #[serde(default)]
     pub workers: u32,
@@ -204,6 +207,7 @@ impl Job {
             time: JobTime::default(),
             stays_when_idle: false,
             protection: Vec::new(),
+            account_people: crate::definition::only_owner(),
             workers: 0,
             failure: String::new(),
             connect_error: String::new(),

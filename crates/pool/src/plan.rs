@@ -251,6 +251,7 @@ impl Pool {
     }
 
     fn add_job(&mut self, now: WallMs, definition: &Definition, mut job: Job) -> u64 {
+        job.account_people.clone_from(&definition.account_people);
         job.protection.clone_from(&definition.protection);
         job.stays_when_idle = job.owned_nodes == 0 && self.is_below_minimum(definition);
         job.needs_sample = true;

@@ -45,7 +45,10 @@ impl Pool {
         definition: &Definition,
         waiting: &[WaitingTasks],
     ) {
-        let outdated = self.jobs.iter().filter(|(_, job)| job.protection != definition.protection);
+        let outdated = self.jobs.iter().filter(|(_, job)| {
+            job.protection != definition.protection
+                || job.account_people != definition.account_people
+        });
         let mut retired = BTreeSet::from_iter(outdated.map(|(number, _)| *number));
         if definition.desired == Desired::Running {
             // Keep the oldest job until its idle timeout even if it is surplus, so that the next

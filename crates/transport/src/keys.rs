@@ -133,8 +133,7 @@ pub fn account_people(dir: &Path) -> Vec<String> {
     };
     let names = roles.iter().filter_map(|host| person_of(host.credentials.peer()));
     let mut people = Vec::from_iter(names.map(str::to_owned));
-    let is_added =
-        |host: &JoinedHost| dir.join(added_by_file(host.credentials.federation())).exists();
+    let is_added = |host: &JoinedHost| is_set_up_by_owner(dir, host.credentials.federation());
     if roles.first().is_none_or(is_added) {
         people.push(OWNER.to_owned());
     }
@@ -142,6 +141,16 @@ pub fn account_people(dir: &Path) -> Vec<String> {
     people.dedup();
     people
 }
+
+/// Returns whether the owner of `federation` has set up the key directory `dir`. That holds for
+/// `sites/SITE/keys`, which only `muster site add` creates, with a description beside it.
+pub fn is_set_up_by_owner(dir: &Path, federation: &str) -> bool {
+    dir.ends_with("keys") && dir.with_file_name(SITE_DESCRIPTION_FILE).exists()
+        || dir.join(added_by_file(federation)).exists()
+}
+
+/// The file beside the key directory of a site that has its own keys.
+pub const SITE_DESCRIPTION_FILE: &str = "site.json";
 
 /// Returns the name of the file in a key directory which says that the owner of `federation` has
 /// set it up, for example with `muster site add`.

@@ -227,6 +227,7 @@ fn join(site: &Site, wanted: &Wanted, tokens: &[(String, String)]) -> Result<Vec
         || joined::host(None).map(|host| std::collections::BTreeSet::from_iter(host.parents()));
     let previous_addresses = saved_addresses();
     keys::save_site_settings(wanted)?;
+    keys::trust_owner(site, &wanted.federation)?;
     for (role, token) in tokens {
         let token = token.parse::<Token>().map_err(|error| Failure::Other(error.to_string()))?;
         if confirm_role(&dir, &token, role).is_none() {

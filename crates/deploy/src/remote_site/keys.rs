@@ -10,6 +10,7 @@ use muster_history::dirs;
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
 use muster_transport::host::host_name;
+use muster_transport::keys::{added_by_file, is_set_up_by_owner};
 use muster_transport::route;
 
 use super::protocol::Wanted;
@@ -53,9 +54,13 @@ pub fn check_federation(site: &Site, federation: &str) -> Result<(), CommandErro
 }
 
 /// Makes the site's workers trust the federation's owner, who has just logged in to this account.
-pub fn trust_owner(federation: &str) -> Result<(), CommandError> {
-    let path = dirs::keys()?.join(muster_transport::keys::added_by_file(federation));
-    private_file::write(&path, &federation)?;
+/// If that is new, stops the foreman, which reads its keys only at its start.
+pub fn trust_owner(site: &Site, federation: &str) -> Result<(), CommandError> {
+    let keys = dirs::keys()?;
+    if !is_set_up_by_owner(&keys, federation) {
+        private_file::write(&keys.join(added_by_file(federation)), &federation)?;
+        Daemon::foreman(site)?.installed.iter().try_for_each(crate::services::stop_process)?;
+    }
     Ok(())
 }
 
@@ -63,7 +68,6 @@ pub fn trust_owner(federation: &str) -> Result<(), CommandError> {
 /// use to find the site's keys.
 pub fn save_site_settings(wanted: &Wanted) -> Result<(), CommandError> {
     let keys = dirs::keys()?;
-    trust_owner(&wanted.federation)?;
     match &wanted.route {
         Some(settings) => private_file::write(&route::settings_file(&keys), settings)?,
         // Keep the settings of a tunnel that this account opens with its own ssh login.

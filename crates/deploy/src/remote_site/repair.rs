@@ -125,7 +125,7 @@ pub(super) fn repair_local_site(
 ) -> Result<Repaired, CommandError> {
     super::keys::check_federation(site, &current.federation)?;
     if joined::host(None).is_some() {
-        super::keys::trust_owner(&current.federation)?;
+        super::keys::trust_owner(site, &current.federation)?;
     }
     // Addresses matter only to a site that connects directly, without a tunnel (`route`).
     if let Some(host) = joined::host(None).filter(|host| {

@@ -63,7 +63,7 @@ impl SiteKeys {
 
     /// Returns the path of the [`SiteDescription`].
     pub fn description_file(&self) -> PathBuf {
-        self.root.join("site.json")
+        self.root.join(muster_transport::keys::SITE_DESCRIPTION_FILE)
     }
 
     /// Makes [`dirs::keys`] return these keys for the rest of this process.
