@@ -1,4 +1,4 @@
-"""Reserves ports for servers that a test restarts. ``crates/testkit/src/ports.rs`` explains the method."""
+"""Reserves ports for servers that a test restarts. ``crates/dev/testkit/src/ports.rs`` explains the method."""
 
 from __future__ import annotations
 

@@ -33,10 +33,10 @@
 //!
 //! - The model of hosts, disks and links: `world.rs`. See `docs/decisions/0005-simulated-world.md`.
 //! - Injected faults: `chaos.rs`.
-//! - Simulated CPU costs: `world/processor.rs`. `crates/experiments/src/role_costs.rs`
+//! - Simulated CPU costs: `world/processor.rs`. `crates/apps/experiments/src/role_costs.rs`
 //!   measures them.
 //! - The work in a scenario: `scenario/work_keys.rs` and `scenario/job_list.rs`.
-//! - Reports: `crates/sim-report/src/simulation/`.
+//! - Reports: `crates/apps/sim-report/src/simulation/`.
 
 pub mod actor;
 pub mod catalog;

@@ -1,5 +1,5 @@
 //! `muster demo`: starts a temporary federation on this host, and runs one of the examples
-//! in `examples/replica-exchange` on it.
+//! in `crates/apps/demo` on it.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -93,7 +93,7 @@ def test_a_campaign_like_folding_at_work(home: Path, gomodel: Path) -> None:
 @pytest.fixture(scope="session")
 def gomodel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     program = tmp_path_factory.mktemp("gomodel") / "gomodel"
-    source = ROOT / "examples/gomodel/src/main.rs"
+    source = ROOT / "crates/apps/demo/gomodel/src/main.rs"
     subprocess.run(["rustc", "-O", "--edition", "2024", "-o", str(program), str(source)], check=True)
     return program
 
