@@ -1,7 +1,7 @@
 //! Fuzz targets for the text formats that users write: workflows, `#SBATCH` lines and command
 //! placeholders.
 
-use muster_describe::arguments::{
+use muster_plan::arguments::{
     ArgumentSources, Column, CommandPattern, Group, PlaceholderText, Shell, Table, TableOptions,
     check_notation, check_operators, names_in_braces, plain_text,
 };

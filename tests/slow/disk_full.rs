@@ -10,7 +10,7 @@ use muster_testkit::SmallDisk;
 use muster_transport::clock::Clock;
 use serde_json::Value;
 
-use muster_frontend::ClientError;
+use muster_session::ClientError;
 
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Running, run_to_end, sh};

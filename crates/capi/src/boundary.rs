@@ -5,7 +5,7 @@ use std::panic::{self, AssertUnwindSafe};
 use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 use std::{mem, ptr};
 
-use muster_frontend::queue::{CallError, QueueFailed};
+use muster_session::queue::{CallError, QueueFailed};
 
 /// Runs the body of an exported function. A panic becomes an error and prints nothing.
 pub fn catch_panic<T, E: From<CallError>>(call: impl FnOnce() -> Result<T, E>) -> Result<T, E> {

@@ -5,8 +5,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::{ptr, slice};
 
-use muster_frontend::queue::CallError;
 use muster_proto::os_text;
+use muster_session::queue::CallError;
 
 use crate::boundary::present;
 

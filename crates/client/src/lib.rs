@@ -66,6 +66,6 @@ pub use library::{
     ConnectOptions, Error, FailureKind, FinishedTask, LocalOptions, Outcome, Outcomes, Queue, Size,
     Task, TaskFailure, TaskNumber, Time,
 };
-pub use muster_frontend::queue::StoredOutput;
 pub use muster_proto::allocation::AllocationMode;
 pub use muster_proto::task::Algorithm;
+pub use muster_session::queue::StoredOutput;

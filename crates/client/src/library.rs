@@ -1,4 +1,4 @@
-//! The Rust API, built on the [`muster_frontend::queue`] that all languages share.
+//! The Rust API, built on the [`muster_session::queue`] that all languages share.
 
 mod error;
 mod outcome;

@@ -10,8 +10,8 @@ use muster_client::blocking::{Queue, TimedOut};
 use muster_client::{
     ConnectOptions, Error, FailureKind, FinishedTask, LocalOptions, Outcome, Task,
 };
-use muster_local::local_sites::StopMode;
-use muster_local::queue::{LocalWorkers, MasterSettings, OwningQueue};
+use muster_embedded::local_sites::StopMode;
+use muster_embedded::queue::{LocalWorkers, MasterSettings, OwningQueue};
 use muster_testkit::{SmallDisk, built_program};
 use tempfile::{TempDir, tempdir};
 

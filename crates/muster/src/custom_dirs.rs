@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use muster_history::dirs;
+use muster_study::dirs;
 
 /// The name of the list in the state directory.
 pub const LINKS_DIR: &str = "state-dirs";

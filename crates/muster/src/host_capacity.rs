@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use muster_describe::ensemble::Ensemble;
-use muster_local::embedded::FederationPlan;
+use muster_embedded::embedded::FederationPlan;
 use muster_node::task_runner::Gpus;
+use muster_plan::ensemble::Ensemble;
 use muster_proto::Resources;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_report::amounts::counted;

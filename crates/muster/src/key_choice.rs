@@ -8,10 +8,10 @@
 use std::path::PathBuf;
 
 use clap::ArgMatches;
-use muster_frontend::connect::site_keys;
-use muster_frontend::connect::site_keys::SiteKeys;
-use muster_history::dirs;
 use muster_proto::Role;
+use muster_session::connect::site_keys;
+use muster_session::connect::site_keys::SiteKeys;
+use muster_study::dirs;
 
 /// Switches this process to a site's keys if the command line refers to a site that this account
 /// hosts.

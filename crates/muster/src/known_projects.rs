@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_frontend::connect::{find_master, joined};
-use muster_frontend::user_credentials;
 use muster_proto::Role;
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Pattern};
 use muster_proto::diagnostic::CommandError;
+use muster_session::connect::{find_master, joined};
+use muster_session::user_credentials;
 use muster_transport::catalog::CatalogClient;
 
 use crate::args::MasterAddressArgs;

@@ -10,15 +10,15 @@ mod verdict;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
-use muster_frontend::Client;
-use muster_frontend::places::ResultPlaces;
-use muster_frontend::receive::obstacles::{find_failure_limits, watch_blocked, watch_problems};
-use muster_frontend::receive::overlaps::report_overlaps;
-use muster_frontend::run::{Arrival, Run, RunPlan, RunPolicy};
-use muster_frontend::scratch::{Cleanup, Scratch, command_scratch};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::outcome::Outcome;
 use muster_proto::task_set::TaskSet;
+use muster_session::Client;
+use muster_session::places::ResultPlaces;
+use muster_session::receive::obstacles::{find_failure_limits, watch_blocked, watch_problems};
+use muster_session::receive::overlaps::report_overlaps;
+use muster_session::run::{Arrival, Run, RunPlan, RunPolicy};
+use muster_session::scratch::{Cleanup, Scratch, command_scratch};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use crate::args::{ReceiveArgs, SubmitArgs};

@@ -3,8 +3,8 @@
 use std::env;
 use std::process::Command;
 
-use muster_frontend::FileError;
 use muster_proto::diagnostic::CommandError;
+use muster_session::FileError;
 
 use crate::args::MasterAddressArgs;
 

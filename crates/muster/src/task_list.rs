@@ -4,11 +4,6 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use muster_frontend::connect::status_json;
-use muster_frontend::connect::task_places::TaskPlaces;
-use muster_frontend::{Client, to_ranges};
-use muster_history::records::last_submit::LastSubmit;
-use muster_history::running_runs::running_runs;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::numbering::Numbering;
@@ -20,6 +15,11 @@ use muster_report::csv;
 use muster_report::escape::escape_control;
 use muster_report::live::tables::place_of;
 use muster_report::outcome::describe_failure;
+use muster_session::connect::status_json;
+use muster_session::connect::task_places::TaskPlaces;
+use muster_session::{Client, to_ranges};
+use muster_study::records::last_submit::LastSubmit;
+use muster_study::running_runs::running_runs;
 use serde_json::json;
 
 use crate::args::{BadSelector, MasterAddressArgs, TaskSelector, check_last_submit, read_study};

@@ -12,16 +12,16 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use muster_describe::library::NewTask;
-use muster_frontend::connect::status_json;
-use muster_frontend::program;
-use muster_frontend::queue::{
-    OutputReceiver, QueueRequest, RemoteMaster, ReplySender, WatchedOutput,
-};
-use muster_local::local_sites::StopMode;
-use muster_local::queue::{LocalWorkers, MasterSettings, OwningQueue};
+use muster_embedded::local_sites::StopMode;
+use muster_embedded::queue::{LocalWorkers, MasterSettings, OwningQueue};
+use muster_plan::library::NewTask;
 use muster_proto::TaskId;
 use muster_proto::wire::{LogPosition, OutputSource};
+use muster_session::connect::status_json;
+use muster_session::program;
+use muster_session::queue::{
+    OutputReceiver, QueueRequest, RemoteMaster, ReplySender, WatchedOutput,
+};
 use pyo3::prelude::*;
 
 use crate::errors::{MusterError, to_python, value_error};

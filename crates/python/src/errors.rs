@@ -3,8 +3,8 @@
 use std::io;
 use std::path::Path;
 
-use muster_frontend::queue::CallError;
 use muster_proto::diagnostic::Diagnostic;
+use muster_session::queue::CallError;
 use pyo3::create_exception;
 use pyo3::exceptions::{PyConnectionError, PyOSError, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;

@@ -3,8 +3,8 @@
 
 use std::path::PathBuf;
 
-use muster_describe::command_files::{LocalEntries, LocalEntry};
-use muster_describe::library::{InputSource, NewInput, parse_name};
+use muster_plan::command_files::{LocalEntries, LocalEntry};
+use muster_plan::library::{InputSource, NewInput, parse_name};
 use muster_proto::task::{Dependency, DependencyKind, InputKind, Overlay};
 use muster_proto::{TaskId, os_text};
 use pyo3::prelude::*;

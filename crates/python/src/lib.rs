@@ -1,7 +1,7 @@
 //! The extension module `muster._core`: Muster's client and an embedded master for Python.
 //!
 //! Two packages use it: `muster`, for new scripts, and `work_queue`, a drop-in replacement for the
-//! Work Queue module. `muster_frontend::queue` does the work on its own threads, which never hold
+//! Work Queue module. `muster_session::queue` does the work on its own threads, which never hold
 //! Python's GIL. This crate converts between Python objects and the frontend's types.
 
 #![warn(missing_docs)]

@@ -4,18 +4,18 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use muster_describe::ensemble::{
+use muster_plan::ensemble::{
     Ensemble, EnsembleError, EnsembleSpec, EnsembleTask, ExpectedOutput, MapPredecessors, MapSpec,
 };
-use muster_describe::in_place::DirectoryMarker;
-use muster_describe::library::MapDirectory;
-use muster_describe::syntax::Syntax;
-use muster_describe::task_options::TaskHosts;
-use muster_frontend::queue::{BegunRun, EndedTask, QueueRequest, RunRequest};
-use muster_frontend::receive::notes::{RunNotes, TaskFacts, UnmatchedPatterns};
-use muster_history::paths::{local_path, text_of};
+use muster_plan::in_place::DirectoryMarker;
+use muster_plan::library::MapDirectory;
+use muster_plan::syntax::Syntax;
+use muster_plan::task_options::TaskHosts;
 use muster_proto::TaskId;
 use muster_proto::earlier_work::Resumed;
+use muster_session::queue::{BegunRun, EndedTask, QueueRequest, RunRequest};
+use muster_session::receive::notes::{RunNotes, TaskFacts, UnmatchedPatterns};
+use muster_study::paths::{local_path, text_of};
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 

@@ -5,9 +5,9 @@
 
 use std::path::PathBuf;
 
-use muster_describe::library::CheckedOptions;
-use muster_describe::task_options::failure_limit::parse_failure_limit;
-use muster_describe::task_options::{
+use muster_plan::library::CheckedOptions;
+use muster_plan::task_options::failure_limit::parse_failure_limit;
+use muster_plan::task_options::{
     InvalidOption, OptionValue, TaskOptions, identity_of, parse_update,
 };
 use muster_proto::os_text;

@@ -3,11 +3,11 @@
 
 use std::path::PathBuf;
 
-use muster_describe::destinations::OutputDestination;
-use muster_frontend::StreamContents;
-use muster_frontend::queue::{EndedTask, LiveChunk, TaskError};
+use muster_plan::destinations::OutputDestination;
 use muster_proto::text::error_excerpt::ErrorExcerpt;
 use muster_proto::wire::OutputSource;
+use muster_session::StreamContents;
+use muster_session::queue::{EndedTask, LiveChunk, TaskError};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use muster_describe::library::NewOutput;
+use muster_plan::library::NewOutput;
 use muster_proto::task::{OutputLocation, OutputNeed, ReturnWhen};
 use pyo3::prelude::*;
 

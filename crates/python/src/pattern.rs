@@ -1,7 +1,7 @@
 //! Tells which parameters the placeholders of a `muster.map` call use. Python needs this to
 //! separate parameters from options, before the map is planned.
 
-use muster_describe::arguments::{
+use muster_plan::arguments::{
     ArgumentSources, Column, CommandPattern, Group, InvalidArguments, PlaceholderText, Row, Shell,
 };
 use pyo3::exceptions::PyTypeError;

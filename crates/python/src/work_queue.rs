@@ -1,19 +1,19 @@
 //! Python bindings for the `work_queue` compatibility package. They only convert values; see
-//! `muster_local::work_queue` (imported as `rules`) for what each call does. "Manager" is Work
+//! `muster_embedded::work_queue` (imported as `rules`) for what each call does. "Manager" is Work
 //! Queue's name for a master.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use muster_describe::library::NewTask;
-use muster_frontend::queue::CallError;
-use muster_local::queue::PortRange;
-use muster_local::work_queue as rules;
-use muster_local::work_queue::{
+use muster_embedded::queue::PortRange;
+use muster_embedded::work_queue as rules;
+use muster_embedded::work_queue::{
     Amounts, FileSpec, ListenerChange, ServerCall, SharedManager, Stats, StatsScope, TaskFile,
     TaskSpec, Waited,
 };
+use muster_plan::library::NewTask;
+use muster_session::queue::CallError;
 use pyo3::prelude::*;
 use pyo3::types::PyList;
 

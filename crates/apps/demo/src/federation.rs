@@ -22,9 +22,9 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use muster_frontend::{Client, FileError};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::charts::EventMark;
+use muster_session::{Client, FileError};
 use tokio::task::LocalSet;
 use tokio::time::timeout;
 

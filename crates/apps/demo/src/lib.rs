@@ -1,7 +1,7 @@
 //! The ensemble behind `muster demo`: replica exchange of the protein ubiquitin. Several copies
 //! (replicas) of the protein are simulated at different temperatures, and periodically swap them.
 //!
-//! This crate shows how an application drives Muster with [`muster_frontend::Client`]. Each round
+//! This crate shows how an application drives Muster with [`muster_session::Client`]. Each round
 //! submits one task per temperature, waits for the outcomes, and exchanges replicas. A replica's
 //! state is an output of one round and an input of the next. It stays in the master's store and is
 //! transferred to the site that runs the replica next.

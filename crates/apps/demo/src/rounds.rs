@@ -4,12 +4,12 @@
 use std::fs;
 use std::path::Path;
 
-use muster_frontend::{Client, ClientError, DownloadTarget, FileError, OutcomeWatch};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile, RunResult};
 use muster_proto::task::Template;
 use muster_proto::task_set::TaskRange;
 use muster_proto::{RelPath, TaskId};
+use muster_session::{Client, ClientError, DownloadTarget, FileError, OutcomeWatch};
 use muster_workflow::replica_exchange::{Exchange, RoundTask};
 use serde::Deserialize;
 

@@ -5,7 +5,6 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use muster_frontend::FileError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::ReturnedFile;
 use muster_proto::task::{
@@ -13,6 +12,7 @@ use muster_proto::task::{
     ReturnWhen, TaskBody, Template,
 };
 use muster_proto::{Digest, RelPath, Resources};
+use muster_session::FileError;
 use muster_workflow::replica_exchange::RoundTask;
 
 use crate::ensemble;

@@ -14,11 +14,11 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_frontend::FileError;
 use muster_node::runtime::SystemError;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::escape::escape_control;
+use muster_session::FileError;
 use muster_workflow::pairs::{PairBlock, Pairs, cells};
 
 use crate::jobs::{BlockEvent, Blocks, ChildProcesses, JobEnd, JobFile, WorkflowJob};

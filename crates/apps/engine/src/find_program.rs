@@ -3,7 +3,7 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
-use muster_frontend::FileError;
+use muster_session::FileError;
 use rustix::fs::{Access, access};
 
 /// Returns the path of the executable `name`. A name without a slash is searched in `PATH` and then

@@ -13,9 +13,9 @@ mod signals;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_frontend::queue::QueueFailed;
 use muster_proto::task::InPlace;
 use muster_proto::{Resources, Span, TaskId};
+use muster_session::queue::QueueFailed;
 
 pub use batch_workers::OPTIONS_RESOURCE;
 pub use blocks::{BlockEvent, Blocks, Compute};
@@ -143,7 +143,7 @@ pub struct JobEnd {
     /// The checksum of the outputs that stay at the job's site, if any.
     pub site_checksum: Option<String>,
     /// The downloaded outputs that could not have their names.
-    pub renamed: Vec<muster_frontend::places::RenamedResult>,
+    pub renamed: Vec<muster_session::places::RenamedResult>,
     pub is_cancelled: bool,
     pub stdout: Vec<u8>,
     pub stderr: Vec<u8>,

@@ -27,9 +27,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
-use muster_history::paths::local_path;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::text::escape::escape_control;
+use muster_study::paths::local_path;
 use muster_workflow::makeflow::up_to_date::RuleStatus;
 use muster_workflow::makeflow::{
     BATCH_OPTIONS, Collection, Graph, GraphError, Makeflow, RuleContext, Schedule, StorageError,

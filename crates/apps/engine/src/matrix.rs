@@ -4,8 +4,8 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use muster_frontend::FileError;
 use muster_proto::text::csv;
+use muster_session::FileError;
 
 /// An output format, selected by file extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,14 +5,14 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::mpsc::Sender;
 
-use muster_frontend::FileError;
-use muster_frontend::connect::find_master::{MasterLocation, projects_here};
-use muster_frontend::connect::joined;
-use muster_frontend::queue::catalog_addresses;
-use muster_history::dirs;
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::{Policy, Template};
+use muster_session::FileError;
+use muster_session::connect::find_master::{MasterLocation, projects_here};
+use muster_session::connect::joined;
+use muster_session::queue::catalog_addresses;
+use muster_study::dirs;
 
 use crate::Reporter;
 use crate::jobs::{MasterQueue, WorkflowJobEvent, WorkflowMaster, write_port};
@@ -173,7 +173,7 @@ impl Place {
             None => joined::keys_for_own_master(dirs::keys()?),
             Some(file) => {
                 let password = fs::read(file).map_err(|source| FileError::new(file, source))?;
-                muster_local::work_queue::keys_of_password(&password)?
+                muster_embedded::work_queue::keys_of_password(&password)?
             }
         };
         let workflow_master = WorkflowMaster::Embedded {

@@ -5,9 +5,9 @@ use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use muster_frontend::FileError;
-use muster_history::result_sources::ResultSources;
 use muster_proto::text::escape::escape_control;
+use muster_session::FileError;
+use muster_study::result_sources::ResultSources;
 use muster_transport::clock::wall_ms;
 
 use crate::Reporter;

@@ -15,8 +15,8 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Write as _};
 use std::path::Path;
 
-use muster_frontend::FileError;
 use muster_sand::reads::{ReadsError, read_fasta, write_packed};
+use muster_session::FileError;
 
 /// Converts FASTA reads to SAND's compressed format. Returns the number of reads, and how many of
 /// them were renamed to make their names unique.

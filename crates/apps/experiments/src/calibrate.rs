@@ -5,11 +5,11 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
-use muster_frontend::{Client, FileError};
-use muster_local::embedded::{EmbeddedFederation, FederationPlan, RESTART_DELAY};
+use muster_embedded::embedded::{EmbeddedFederation, FederationPlan, RESTART_DELAY};
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::TaskBody;
+use muster_session::{Client, FileError};
 use muster_sim::validation::{
     HostParameters, Workload, WorkloadFiles, WorkloadKind, WorkloadTasks, template,
 };

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use muster_frontend::{Client, ClientOptions, Relocation, ShareDir};
 use muster_node::driver::waiting_workers;
 use muster_node::runtime::SystemError;
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::{Peer, Role, Span};
+use muster_session::{Client, ClientOptions, Relocation, ShareDir};
 use muster_store::{ContentStore, Durability};
 use muster_transfer::StoreHandle;
 use muster_transport::clock::Clock;

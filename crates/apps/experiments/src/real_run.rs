@@ -5,8 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use muster_frontend::{Client, OutcomeWatch};
-use muster_local::embedded::{ChildProcesses, EmbeddedFederation, FederationPlan};
+use muster_embedded::embedded::{ChildProcesses, EmbeddedFederation, FederationPlan};
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::Outcome;
@@ -14,6 +13,7 @@ use muster_proto::task::TaskBody;
 use muster_proto::task_set::TaskRange;
 use muster_proto::wire::StatusReply;
 use muster_proto::{Digest, Role, Span, TaskId};
+use muster_session::{Client, OutcomeWatch};
 use muster_sim::validation::wide_area::{SITE_WORKER_CORES, SITE_WORKERS, WideAreaLink};
 use muster_sim::validation::{SITES, WORKERS, Workload, WorkloadTasks, template};
 use muster_sim_report::validation::{LinkTraffic, RunSummary};

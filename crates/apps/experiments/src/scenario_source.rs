@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use muster_describe::arguments::{decode_text, plain_text, read_measurements};
+use muster_plan::arguments::{decode_text, plain_text, read_measurements};
 use muster_report::escape::escape_control;
 use muster_sim::scenario::{self, Override, Scenario};
 

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use muster_frontend::FileError;
 use muster_proto::Digest;
+use muster_session::FileError;
 use muster_sim::validation::{Workload, WorkloadTasks};
 
 /// The tasks of a workload, and the files that the master must have before they are submitted.

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail, ensure};
-use muster_frontend::{Client, to_ranges};
 use muster_proto::TaskId;
 use muster_proto::limits::FILES_PER_TASK_MAX;
 use muster_proto::task::{Dependency, DependencyKind, ThinVec};
+use muster_session::{Client, to_ranges};
 
 use crate::job::{Element, SbatchJob};
 use crate::listing::{JobWithState, list_unfinished};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::env;
 
 use anyhow::{Result, ensure};
-use muster_describe::task_options::host_list::{ExcludedNames, check_excluded};
+use muster_plan::task_options::host_list::{ExcludedNames, check_excluded};
 use muster_proto::logs::task_record::BatchLimits;
 use muster_proto::task::{Argv, BATCH_JOB_BYTES_MAX, Command, InPlace, Policy, Template};
 use muster_proto::{Resources, Span};

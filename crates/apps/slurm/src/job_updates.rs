@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use muster_frontend::{Client, to_ranges};
 use muster_pool::systems::SlurmSize;
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::task::TaskChanges;
 use muster_proto::wire::{UpdateTasks, Updated};
 use muster_proto::{Span, TaskId};
+use muster_session::{Client, to_ranges};
 
 use crate::job::{SbatchJob, parse_excluded};
 use crate::listing::{JobWithState, State};

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use anyhow::{Context as _, Result};
-use muster_frontend::Client;
 use muster_proto::TaskId;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::outcome::{Failure, Resource};
+use muster_session::Client;
 
 use crate::allocation::Allocation;
 use crate::batch::ScriptEnd;

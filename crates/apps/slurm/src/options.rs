@@ -5,7 +5,7 @@ use std::env;
 
 use anyhow::{Result, anyhow, ensure};
 use clap::Args;
-use muster_describe::task_options::values::parse_nodes;
+use muster_plan::task_options::values::parse_nodes;
 use muster_proto::nodes::NODES_MAX;
 use serde::Serialize;
 

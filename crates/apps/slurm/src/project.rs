@@ -4,9 +4,9 @@ use std::env;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
-use muster_frontend::Client;
-use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation, projects_here};
-use muster_frontend::queue::catalog_addresses;
+use muster_session::Client;
+use muster_session::connect::find_master::{CONNECT_TIMEOUT, MasterLocation, projects_here};
+use muster_session::queue::catalog_addresses;
 
 /// Returns `MUSTER_PROJECT`, or else the project of this host's only master. Returns `None` if the
 /// host has no master.

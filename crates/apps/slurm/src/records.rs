@@ -5,12 +5,12 @@
 //! (guarantee M11).
 
 use anyhow::{Context as _, Result, bail};
-use muster_frontend::{Client, ClientError, NewTasks};
-use muster_history::records::submitted_tasks::{SubmitHistory, SubmitRecorder};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::Template;
 use muster_proto::task_set::{TaskRange, TaskSet};
+use muster_session::{Client, ClientError, NewTasks};
+use muster_study::records::submitted_tasks::{SubmitHistory, SubmitRecorder};
 
 use crate::project;
 

@@ -13,15 +13,15 @@ use std::path::{self, Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
-use muster_describe::arguments::plain_text;
-use muster_describe::in_place::{DirectoryMarker, MarkerLifetime};
-use muster_frontend::connect::find_master::RECONNECT_TIMEOUT;
-use muster_frontend::{Client, NewTasks, OutcomeWatch};
+use muster_plan::arguments::plain_text;
+use muster_plan::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::os_text;
 use muster_proto::task::TaskBody;
 use muster_proto::task_set::TaskRange;
 use muster_proto::wire::KnownState;
+use muster_session::connect::find_master::RECONNECT_TIMEOUT;
+use muster_session::{Client, NewTasks, OutcomeWatch};
 
 use crate::dependencies::Dependencies;
 use crate::host::{now_s, os_string, text_of};

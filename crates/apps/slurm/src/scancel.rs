@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
-use muster_frontend::to_ranges;
 use muster_proto::limits::RANGES_MAX;
+use muster_session::to_ranges;
 use tokio::time::timeout;
 
 use crate::host::user_name;

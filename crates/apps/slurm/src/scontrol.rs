@@ -4,10 +4,10 @@ use std::env;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser;
-use muster_describe::task_options::host_list::expand_hosts;
-use muster_frontend::connect::status_json::worker_count;
-use muster_frontend::{Client, NewTasks};
+use muster_plan::task_options::host_list::expand_hosts;
 use muster_proto::task::{GRACE_DEFAULT, TaskBody};
+use muster_session::connect::status_json::worker_count;
+use muster_session::{Client, NewTasks};
 
 use crate::fields::{date, long_time, memory, or_null, resources, time_limit};
 use crate::job::{SbatchJob, task_command};

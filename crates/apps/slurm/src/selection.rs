@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use anyhow::{Context as _, Result, ensure};
-use muster_frontend::Client;
+use muster_session::Client;
 
 use crate::allocation::Allocation;
 use crate::listing::{JobWithState, State, list_from, list_unfinished};

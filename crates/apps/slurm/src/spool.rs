@@ -70,7 +70,7 @@ pub struct SpooledJob {
 /// Saves a script in a new directory under `base`. The directory is deleted on drop unless the
 /// caller keeps it.
 pub fn save(base: &Path, script: &[u8], launch: &Launch) -> io::Result<TempDir> {
-    muster_history::dirs::create_private(base)?;
+    muster_study::dirs::create_private(base)?;
     let spool = tempfile::Builder::new().prefix("job-").tempdir_in(base)?;
     for (name, bytes) in [(SCRIPT, script), (LAUNCH, &serde_json::to_vec(launch)?)] {
         let mut file = File::options()

@@ -2,8 +2,8 @@
 
 use anyhow::{Result, ensure};
 use clap::Parser;
-use muster_frontend::to_ranges;
 use muster_proto::TaskId;
+use muster_session::to_ranges;
 
 use crate::fields::{date, memory, or_null, short_time, time_limit};
 use crate::host::user_name;

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::ffi::{c_char, c_int};
 
-use muster_frontend::queue::CallError;
+use muster_session::queue::CallError;
 
 use crate::boundary::catch_panic;
 use crate::text::OwnedText;

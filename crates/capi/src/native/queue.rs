@@ -7,12 +7,12 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
-use muster_describe::task_options::OptionValue;
-use muster_frontend::connect::status_json;
-use muster_frontend::program::find_program;
-use muster_frontend::queue::{CallError, QueueRequest, RemoteMaster, catalog_addresses};
-use muster_local::local_sites::StopMode;
-use muster_local::queue::{LocalWorkers, MasterSettings, OwningQueue};
+use muster_embedded::local_sites::StopMode;
+use muster_embedded::queue::{LocalWorkers, MasterSettings, OwningQueue};
+use muster_plan::task_options::OptionValue;
+use muster_session::connect::status_json;
+use muster_session::program::find_program;
+use muster_session::queue::{CallError, QueueRequest, RemoteMaster, catalog_addresses};
 use muster_transport::clock::Clock;
 
 use super::error::{Error, MUSTER_EMPTY, MUSTER_TIMEOUT, code_of, value_of};

@@ -2,10 +2,10 @@
 
 use std::ffi::c_int;
 
-use muster_frontend::StreamContents;
-use muster_frontend::queue::{EndedTask, TaskError};
 use muster_proto::os_text;
 use muster_proto::outcome::Failure;
+use muster_session::StreamContents;
+use muster_session::queue::{EndedTask, TaskError};
 
 use crate::text::OwnedText;
 

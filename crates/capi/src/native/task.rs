@@ -6,11 +6,11 @@ use std::path::{self, Path, PathBuf};
 use std::sync::Mutex;
 
 use muster_client::Task;
-use muster_describe::library::InputSource;
-use muster_describe::task_options::OptionValue;
-use muster_frontend::queue::CallError;
-use muster_local::work_queue::remote_name;
+use muster_embedded::work_queue::remote_name;
+use muster_plan::library::InputSource;
+use muster_plan::task_options::OptionValue;
 use muster_proto::os_text;
+use muster_session::queue::CallError;
 
 use super::error::{code_of, value_of};
 use crate::boundary::{lock, present};

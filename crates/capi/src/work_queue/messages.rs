@@ -6,8 +6,8 @@ use std::ffi::c_int;
 use std::io::{self, Write};
 use std::sync::Mutex;
 
-use muster_frontend::queue::CallError;
-use muster_local::work_queue::limitation;
+use muster_embedded::work_queue::limitation;
+use muster_session::queue::CallError;
 
 use crate::boundary::{catch_panic, lock};
 

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use muster_frontend::queue::CallError;
-use muster_local::work_queue::{Manager, SharedManager, Waited, result_name};
+use muster_embedded::work_queue::{Manager, SharedManager, Waited, result_name};
+use muster_session::queue::CallError;
 use muster_transport::clock::wall_ms;
 
 use super::constants::{work_queue_result_t, work_queue_task_state_t};

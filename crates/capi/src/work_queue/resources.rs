@@ -4,7 +4,7 @@
 
 use std::ffi::c_int;
 
-use muster_local::work_queue::Amounts;
+use muster_embedded::work_queue::Amounts;
 use serde_json::{Map, Value, json};
 
 use crate::text::{OwnedText, Text};

@@ -7,9 +7,9 @@
 use std::ffi::{c_char, c_int};
 use std::fs;
 
-use muster_frontend::FileError;
-use muster_frontend::queue::CallError;
-use muster_local::work_queue::{Bound, ListenerChange, Manager, limitation};
+use muster_embedded::work_queue::{Bound, ListenerChange, Manager, limitation};
+use muster_session::FileError;
+use muster_session::queue::CallError;
 
 use super::constants::{work_queue_category_mode_t, work_queue_schedule_t};
 use super::messages::refuse;

@@ -4,7 +4,7 @@ use std::ffi::c_int;
 use std::mem::MaybeUninit;
 use std::{io, ptr};
 
-use muster_local::work_queue::StatsScope;
+use muster_embedded::work_queue::StatsScope;
 use serde::Deserialize;
 
 use super::queue::{with_manager, work_queue};

@@ -2,8 +2,8 @@
 
 use std::ffi::{c_char, c_int};
 
-use muster_frontend::queue::CallError;
-use muster_local::work_queue::{FileSpec, TaskFile, remote_name};
+use muster_embedded::work_queue::{FileSpec, TaskFile, remote_name};
+use muster_session::queue::CallError;
 
 use super::constants::{
     WORK_QUEUE_INPUT, WORK_QUEUE_OUTPUT, work_queue_file_flags_t, work_queue_file_type_t,

@@ -3,7 +3,7 @@
 use std::ffi::c_int;
 use std::sync::Weak;
 
-use muster_local::work_queue::{TaskReport, TaskSpec};
+use muster_embedded::work_queue::{TaskReport, TaskSpec};
 use muster_transport::clock::wall_ms;
 
 use super::constants::{

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::{fmt, io};
 
 use super::TaskFailure;
-use muster_frontend::queue::CallError;
+use muster_session::queue::CallError;
 
 /// A failed task or queue operation.
 ///

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fmt, io};
 
-use muster_frontend::StreamContents;
-use muster_frontend::queue::{EndedTask, StoredOutput, TaskError};
 use muster_proto::outcome::Failure;
 use muster_proto::outcome::OWN_OUTPUT;
 use muster_proto::wire::JobEndCause;
+use muster_session::StreamContents;
+use muster_session::queue::{EndedTask, StoredOutput, TaskError};
 
 use super::{Error, TaskNumber};
 

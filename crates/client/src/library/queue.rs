@@ -9,12 +9,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
-use muster_describe::task_options::OptionValue;
-use muster_frontend::program::{check_program, find_program};
-use muster_frontend::queue::{CallError, QueueRequest};
-use muster_local::local_sites::StopMode;
-use muster_local::queue::{LocalWorkers, MasterSettings, OwningQueue};
+use muster_embedded::local_sites::StopMode;
+use muster_embedded::queue::{LocalWorkers, MasterSettings, OwningQueue};
+use muster_plan::task_options::OptionValue;
 use muster_proto::Resources;
+use muster_session::program::{check_program, find_program};
+use muster_session::queue::{CallError, QueueRequest};
 
 use super::outcome::into_outcome;
 use super::threads::unblock;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use muster_frontend::queue::RemoteMaster;
+use muster_session::queue::RemoteMaster;
 
 /// The subdirectory that holds the queues' files. It must contain nothing else, because queues
 /// delete abandoned entries there.

@@ -6,17 +6,17 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use muster_describe::library::{
+use muster_embedded::queue::OwningQueue;
+use muster_plan::library::{
     CheckedOptions, InputSource, NewInput, NewOutput, NewTask, input_name, parse_name, plain_words,
     shell_words,
 };
-use muster_describe::sandbox_path::split_input_from;
-use muster_describe::task_options::{OptionValue, TaskOptions};
-use muster_frontend::queue::CallError;
-use muster_local::queue::OwningQueue;
+use muster_plan::sandbox_path::split_input_from;
+use muster_plan::task_options::{OptionValue, TaskOptions};
 use muster_proto::allocation::AllocationMode;
 use muster_proto::task::{Algorithm, Dependency, DependencyKind};
 use muster_proto::{TaskId, os_text};
+use muster_session::queue::CallError;
 
 /// A program to run, with its files and options.
 ///

@@ -204,7 +204,10 @@ pub fn assert_listed<'a>(area: &str, names: impl IntoIterator<Item = &'a str>) {
     let prefix = format!("{area}/");
     let listed: Vec<&str> =
         listed_cases().map(|(_, name)| name).filter(|name| name.starts_with(&prefix)).collect();
-    assert_eq!(names, listed, "the cases of {area} here, and in crates/dev/testkit/hostile-cases.md");
+    assert_eq!(
+        names, listed,
+        "the cases of {area} here, and in crates/dev/testkit/hostile-cases.md"
+    );
     println!("{} cases of {area}", names.len());
 }
 

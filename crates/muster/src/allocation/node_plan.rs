@@ -10,9 +10,9 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::{env, io};
 
-use muster_frontend::FileError;
-use muster_history::dirs;
 use muster_node::pools::is_job_variable;
+use muster_session::FileError;
+use muster_study::dirs;
 use serde::{Deserialize, Serialize};
 
 use crate::host_capacity::HostCapacity;

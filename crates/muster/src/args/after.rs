@@ -1,16 +1,16 @@
 //! Options such as `--after`, which make new tasks wait for their predecessors.
 
 use clap::Args;
-use muster_frontend::{Client, to_ranges};
-use muster_history::dependency::TaskDependency;
-use muster_history::records::run_record::RunStart;
-use muster_history::study::Row;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::TaskState;
 use muster_proto::task::{Dependency, DependencyKind};
 use muster_proto::task_set::{TaskRange, TaskSet, describe_tasks};
 use muster_proto::wire::KnownState;
 use muster_proto::{RelPath, TaskId};
+use muster_session::{Client, to_ranges};
+use muster_study::dependency::TaskDependency;
+use muster_study::records::run_record::RunStart;
+use muster_study::study::Row;
 
 use super::task_selector::check_single_tasks;
 use super::{BadSelector, MasterAddressArgs, TaskSelector, existing_tasks, read_study};
@@ -46,7 +46,7 @@ fn parse_output(text: &str) -> Result<(u64, DependencyKind), String> {
     let task = task.strip_prefix('t').unwrap_or(task).parse();
     let task = task.map_err(|_| format!("{text:?} does not begin with a task number"))?;
     let path = |text| RelPath::new(text).map_err(|error| error.to_string());
-    let (output, name) = muster_describe::sandbox_path::split_input_from(name);
+    let (output, name) = muster_plan::sandbox_path::split_input_from(name);
     Ok((task, DependencyKind::of_output(path(output)?, path(name)?)))
 }
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use muster_frontend::connect::joined;
-use muster_frontend::user_credentials;
 use muster_proto::catalog::{Filter, Freshness, KeyKind, NamedItem, Pattern};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_session::connect::joined;
+use muster_session::user_credentials;
 use muster_transport::catalog::CatalogClient;
 
 use crate::runtime::runtime;

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
-use muster_history::dirs;
 use muster_node::daemon::{DaemonError, DaemonOptions, Discovery, ShareDir};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_store::Durability;
+use muster_study::dirs;
 use muster_transport::endpoint::LinkRate;
 use muster_transport::keys::JoinedHost;
 

@@ -6,13 +6,13 @@ use std::io::{BufReader, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_frontend::connect::find_master::state_dir_here;
-use muster_frontend::{Client, FileError};
-use muster_history::dirs;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::wire::LogPosition;
 use muster_report::history::History;
+use muster_session::connect::find_master::state_dir_here;
+use muster_session::{Client, FileError};
+use muster_study::dirs;
 use tempfile::NamedTempFile;
 
 use super::MasterAddressArgs;

@@ -1,7 +1,7 @@
 //! Parses `--max-fails` and `--halt`, which stop a run when too many tasks have failed.
 
-pub use muster_describe::task_options::failure_limit::{FailureLimit, parse_failure_limit};
-use muster_frontend::run::RunPlan;
+pub use muster_plan::task_options::failure_limit::{FailureLimit, parse_failure_limit};
+use muster_session::run::RunPlan;
 
 /// The value of `--halt`.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use muster_history::dirs;
 use muster_proto::diagnostic::CommandError;
+use muster_study::dirs;
 
 /// Returns the state directory that a project's master uses if `--state-dir` is not given.
 pub fn default_state_dir(project: &str) -> Result<PathBuf, CommandError> {

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_history::dirs;
 use muster_proto::diagnostic::CommandError;
+use muster_study::dirs;
 use muster_transport::identity::Authority;
 
 /// The `--keys` option.

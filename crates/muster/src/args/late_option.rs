@@ -2,8 +2,8 @@
 
 use std::cell::LazyCell;
 
-use muster_describe::arguments::InvalidArguments;
-use muster_describe::ensemble::EnsembleError;
+use muster_plan::arguments::InvalidArguments;
+use muster_plan::ensemble::EnsembleError;
 
 /// Checks the lists that follow `:::` in `command` for the options of `Options`.
 ///

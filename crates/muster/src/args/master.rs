@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use muster_frontend::Client;
-use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation};
 use muster_proto::diagnostic::CommandError;
+use muster_session::Client;
+use muster_session::connect::find_master::{CONNECT_TIMEOUT, MasterLocation};
 use muster_transport::identity::Credentials;
 
 use super::catalog::CatalogAddressArgs;

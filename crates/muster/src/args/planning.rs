@@ -7,16 +7,16 @@
 use std::sync::Arc;
 
 use clap::Args;
-use muster_describe::ensemble::{EnsembleSpec, InputFiles};
-use muster_frontend::Client;
-use muster_frontend::run::{LoggedEnds, Resume, ResumeNotes, RunPlan, UnfinishedRun};
-use muster_history::dependency::TaskDependency;
-use muster_history::records::recorded_tasks::RecordedTasks;
-use muster_history::records::run_record::RunStart;
+use muster_plan::ensemble::{EnsembleSpec, InputFiles};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::earlier_work::Resumed;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::OptionChanges;
+use muster_session::Client;
+use muster_session::run::{LoggedEnds, Resume, ResumeNotes, RunPlan, UnfinishedRun};
+use muster_study::dependency::TaskDependency;
+use muster_study::records::recorded_tasks::RecordedTasks;
+use muster_study::records::run_record::RunStart;
 use muster_transport::runtime::spawn_blocking;
 
 use super::{AfterArgs, MasterAddressArgs, TaskHosts};

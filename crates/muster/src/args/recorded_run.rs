@@ -4,10 +4,10 @@
 use std::path::Path;
 
 use clap::Args;
-use muster_history::dirs;
-use muster_history::records::recorded_run::RecordedRun;
-use muster_history::records::run_record::{RunRecord, TaskEntry, run_numbers};
 use muster_proto::diagnostic::{CommandError, Diagnostic};
+use muster_study::dirs;
+use muster_study::records::recorded_run::RecordedRun;
+use muster_study::records::run_record::{RunRecord, TaskEntry, run_numbers};
 
 use super::MasterAddressArgs;
 use super::task_selector::current_directory;

@@ -1,8 +1,8 @@
 //! The option that sets how long a master or foreman waits for a disconnected site.
 
 use clap::Args;
-use muster_describe::task_options::values::{parse_name, parse_time};
 use muster_node::daemon::SiteGrace;
+use muster_plan::task_options::values::{parse_name, parse_time};
 use muster_proto::Span;
 
 /// The `--site-grace` option.

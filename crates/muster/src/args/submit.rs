@@ -1,14 +1,14 @@
 //! The options of `muster submit`. `muster retry` also uses them to parse a recorded command line.
 
 use clap::Args;
-use muster_describe::ensemble::EnsembleSpec;
-use muster_frontend::run::{RunPlan, table_digest};
-use muster_history::dependency::TaskDependency;
-use muster_history::records::remembered_submits::SubmitContext;
-use muster_history::records::run_record::RunStart;
+use muster_plan::ensemble::EnsembleSpec;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
 use muster_proto::task::InPlace;
+use muster_session::run::{RunPlan, table_digest};
+use muster_study::dependency::TaskDependency;
+use muster_study::records::remembered_submits::SubmitContext;
+use muster_study::records::run_record::RunStart;
 
 use super::failure_limit::{FailureLimit, parse_failure_limit};
 use super::{AfterArgs, MasterAddressArgs, PlanningArgs, ReceiveArgs, TaskArgs, TaskHosts};

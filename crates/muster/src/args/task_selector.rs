@@ -9,19 +9,19 @@
 //! records of its submits. The parameter `name`, a project name or an address, selects the master
 //! whose records are read.
 
-use muster_frontend::Client;
-use muster_frontend::studies::{complete_last_submit, read_study_of};
-use muster_history::paths::text_of;
-use muster_history::records::last_submit::{LastSubmit, SubmitProgress};
-use muster_history::records::last_wait::LastWaits;
-use muster_history::records::submitted_tasks::SubmitHistory;
-use muster_history::study::Study;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::numbering::Numbering;
 use muster_proto::task_set::{TaskRange, TaskSet};
 use muster_report::escape::escape_control;
+use muster_session::Client;
+use muster_session::studies::{complete_last_submit, read_study_of};
+use muster_study::paths::text_of;
+use muster_study::records::last_submit::{LastSubmit, SubmitProgress};
+use muster_study::records::last_wait::LastWaits;
+use muster_study::records::submitted_tasks::SubmitHistory;
+use muster_study::study::Study;
 
 use super::MasterAddressArgs;
 

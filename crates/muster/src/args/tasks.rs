@@ -5,16 +5,16 @@ mod parity;
 mod row_value;
 
 use clap::Args;
-use muster_describe::arguments::{ColumnSeparator, HeaderPlace, Shell, TableOptions};
-use muster_describe::ensemble::{ArgumentOptions, EnsembleSpec, RowOption};
-use muster_describe::in_place::{DirectoryMarker, MarkerLifetime};
-use muster_describe::task_options::host_list::ExcludedNames;
-use muster_describe::task_options::values::{
+use muster_plan::arguments::{ColumnSeparator, HeaderPlace, Shell, TableOptions};
+use muster_plan::ensemble::{ArgumentOptions, EnsembleSpec, RowOption};
+use muster_plan::in_place::{DirectoryMarker, MarkerLifetime};
+use muster_plan::task_options::host_list::ExcludedNames;
+use muster_plan::task_options::values::{
     GpuAmount, SPECULATE_DEFAULT, parse_algorithm, parse_allocation, parse_gpus, parse_grace,
     parse_jobs, parse_memory, parse_multiple, parse_name, parse_named_url, parse_nodes,
     parse_resource, parse_time,
 };
-use muster_describe::task_options::{TaskHosts, TaskOptions};
+use muster_plan::task_options::{TaskHosts, TaskOptions};
 use muster_proto::Span;
 use muster_proto::allocation::AllocationMode;
 use muster_proto::diagnostic::Diagnostic;
@@ -153,7 +153,7 @@ pub struct TaskArgs {
     output_at_site: Vec<String>,
     /// Write this output file or directory to a site's storage instead of downloading it, for
     /// example out.bam=nd:results/{/.}.bam
-    #[arg(long, value_name = "NAME=SITE:DATA/PATH", value_parser = clap::builder::TypedValueParser::try_map(os_text_parser(), |text| muster_describe::task_options::split_output_to(&text)), help_heading = "Files")]
+    #[arg(long, value_name = "NAME=SITE:DATA/PATH", value_parser = clap::builder::TypedValueParser::try_map(os_text_parser(), |text| muster_plan::task_options::split_output_to(&text)), help_heading = "Files")]
     output_to: Vec<(String, String)>,
     /// Files from which the task continues after an interruption, such as 'state*.chk'
     ///
@@ -469,7 +469,7 @@ fn parse_header(text: &str) -> Result<HeaderPlace, String> {
 mod tests {
     use clap::Parser;
     use clap::error::ErrorKind;
-    use muster_describe::task_options::OptionValue;
+    use muster_plan::task_options::OptionValue;
 
     use super::*;
 

@@ -7,8 +7,8 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use muster_describe::arguments::InvalidArguments;
-use muster_describe::ensemble::EnsembleError;
+use muster_plan::arguments::InvalidArguments;
+use muster_plan::ensemble::EnsembleError;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::FileType;
 

@@ -3,7 +3,7 @@
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use muster_proto::os_text;
 
-pub use muster_describe::task_options::values::parse_name;
+pub use muster_plan::task_options::values::parse_name;
 pub use muster_proto::text::quantity::{
     parse_bytes as parse_size, parse_cores, parse_memory, parse_span,
 };

@@ -8,8 +8,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Command};
 use clap_complete::Shell;
-use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_session::FileError;
 
 use crate::output::print;
 

@@ -12,15 +12,15 @@ use muster_deploy::options::offered_data::OfferedDataArgs;
 use muster_deploy::options::pool_words::{pool_add_arguments, pool_arguments};
 use muster_deploy::pool_site::{Site, remove_pools};
 use muster_deploy::services::{self, Manager, own_catalog};
-use muster_frontend::connect::find_master::projects_here;
-use muster_frontend::connect::joined;
-use muster_frontend::connect::stopped_master::StoppedMaster;
 use muster_node::daemon::read_spool;
 use muster_node::pools::PoolDir;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::text::quantity::counted;
 use muster_proto::wire::copies::CopyRequest;
 use muster_proto::{Role, Span};
+use muster_session::connect::find_master::projects_here;
+use muster_session::connect::joined;
+use muster_session::connect::stopped_master::StoppedMaster;
 
 use crate::args::KeysArgs;
 use crate::args::values::parse_name;

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use muster_frontend::connect::find_master::CONNECT_TIMEOUT;
-use muster_frontend::{Client, FileError};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::LogPosition;
+use muster_session::connect::find_master::CONNECT_TIMEOUT;
+use muster_session::{Client, FileError};
 use tokio::time::sleep;
 
 use crate::args::{EventSource, LogLocation, NoEvents, RECONNECT_TIMEOUT};

@@ -6,23 +6,23 @@ mod streams;
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_describe::ensemble::EnsembleSpec;
-use muster_describe::in_place::{DirectoryMarker, MarkerLifetime};
-use muster_describe::task_options::values::{GpuAmount, parse_gpus};
-use muster_describe::task_options::{
+use muster_embedded::embedded::{EmbeddedFederation, FederationPlan};
+use muster_plan::ensemble::EnsembleSpec;
+use muster_plan::in_place::{DirectoryMarker, MarkerLifetime};
+use muster_plan::task_options::values::{GpuAmount, parse_gpus};
+use muster_plan::task_options::{
     InheritedVariables, TaskOptions, exported_variables, select_variables,
 };
-use muster_frontend::places::ResultPlaces;
-use muster_frontend::run::{Arrival, Run, RunPlan, RunPolicy};
-use muster_frontend::scratch::{Cleanup, Scratch, command_scratch};
-use muster_frontend::{Client, ClientError, MasterUse};
-use muster_history::records::run_record::RunStart;
-use muster_local::embedded::{EmbeddedFederation, FederationPlan};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::task::{Policy, Template};
 use muster_proto::{Resources, Span};
 use muster_report::outcome::describe_outcome;
+use muster_session::places::ResultPlaces;
+use muster_session::run::{Arrival, Run, RunPlan, RunPolicy};
+use muster_session::scratch::{Cleanup, Scratch, command_scratch};
+use muster_session::{Client, ClientError, MasterUse};
+use muster_study::records::run_record::RunStart;
 
 use crate::args::values::{os_text_parser, parse_cores, parse_memory, parse_span};
 use crate::args::{CatalogAddressArgs, MasterAddressArgs, NoMarker, RECONNECT_TIMEOUT};

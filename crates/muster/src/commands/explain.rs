@@ -6,10 +6,6 @@ use std::path::Path;
 
 use clap::Args;
 use include_dir::{Dir, include_dir};
-use muster_frontend::{Client, FileError};
-use muster_history::dirs;
-use muster_history::records::recorded_tasks::RecordedTasks;
-use muster_history::records::run_record::TaskEntry;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::task_set::TaskRange;
@@ -17,6 +13,10 @@ use muster_proto::wire::ExplainSubject;
 use muster_proto::{Digest, Span, TaskId, os_text};
 use muster_report::escape::escape_control;
 use muster_report::outcome::describe_failure;
+use muster_session::{Client, FileError};
+use muster_study::dirs;
+use muster_study::records::recorded_tasks::RecordedTasks;
+use muster_study::records::run_record::TaskEntry;
 
 use crate::args::{MasterAddressArgs, RecordedRunArgs};
 use crate::output::{local_time, print, shell_quote};
@@ -63,10 +63,7 @@ pub fn explain(args: &ExplainArgs) -> Result<ExitCode, CommandError> {
                 let outcome =
                     format!("{outcome} at {} after {}", entry.worker, Span::millis(entry.wall_ms));
                 return print(&to_text(&[
-                    muster_history::records::run_record::with_shell(
-                        &entry.command,
-                        entry.is_in_bash,
-                    ),
+                    muster_study::records::run_record::with_shell(&entry.command, entry.is_in_bash),
                     describe_delivery(run, &entry),
                     outcome,
                 ]));

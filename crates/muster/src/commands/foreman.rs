@@ -2,14 +2,14 @@
 
 use clap::Args;
 use muster_deploy::defaults::{FOREMAN_PORT, cache_bytes};
-use muster_frontend::connect::address::given_address;
-use muster_history::dirs;
 use muster_node::catalog::NamePattern;
 use muster_node::daemon::{self, ForemanOptions, UrlPolicy};
 use muster_node::pools::{PoolParent, pools_of};
 use muster_node::site_rules::{RulesWatch, Weight};
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
+use muster_session::connect::address::given_address;
+use muster_study::dirs;
 use muster_transport::catalog::addresses::wildcard_address;
 
 use crate::args::values::{parse_name, parse_size};

@@ -7,10 +7,10 @@ mod rotate;
 
 use clap::{Args, Subcommand};
 use muster_deploy::cluster::catalog_addresses::token_addresses;
-use muster_frontend::connect::find_master::MasterLocation;
 use muster_proto::certificates::PEOPLE;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::{Role, Span};
+use muster_session::connect::find_master::MasterLocation;
 use muster_transport::clock::wall_ms;
 use muster_transport::identity::Invitation;
 use serde_json::json;

@@ -7,8 +7,8 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_session::FileError;
 
 use crate::error::SystemError;
 use crate::old_names;

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_local::embedded::{ChildProcesses, FederationPlan};
+use muster_embedded::embedded::{ChildProcesses, FederationPlan};
 use muster_proto::diagnostic::CommandError;
 use muster_transport::runtime::limits::spawn_thread;
 use tokio::sync::oneshot;

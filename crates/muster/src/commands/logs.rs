@@ -10,11 +10,6 @@ use std::io::{self, Seek, SeekFrom, Write};
 use std::time::Duration;
 
 use clap::Args;
-use muster_frontend::scratch::{Cleanup, command_scratch};
-use muster_frontend::{Client, DownloadTarget, FileError, OutcomeStream};
-use muster_history::dirs;
-use muster_history::records::recorded_tasks::RecordedTasks;
-use muster_history::records::run_record::TaskEntry;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::limits::OUTPUT_CHUNK_BYTES_MAX;
 use muster_proto::logs::task_record::TaskRecord;
@@ -23,6 +18,11 @@ use muster_proto::task::FileRef;
 use muster_proto::wire::{OutputChunk, OutputSource, OutputUnavailable};
 use muster_proto::{AttemptNo, RelPath, TaskId};
 use muster_report::escape::escape_control;
+use muster_session::scratch::{Cleanup, command_scratch};
+use muster_session::{Client, DownloadTarget, FileError, OutcomeStream};
+use muster_study::dirs;
+use muster_study::records::recorded_tasks::RecordedTasks;
+use muster_study::records::run_record::TaskEntry;
 use tokio::time::sleep;
 
 use crate::args::{

@@ -6,9 +6,9 @@ mod other_options;
 mod viz;
 
 use muster_engine::makeflow::{clean, run};
-use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::quantity::counted;
+use muster_session::FileError;
 
 use crate::output::TerminalReporter;
 
@@ -33,10 +33,7 @@ pub fn makeflow(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
         (cleaned.foreign, "not written by the workflow, or not entirely"),
     ];
     for (names, reason) in kept.iter().filter(|(names, _)| !names.is_empty()) {
-        eprintln!(
-            "muster: kept, because {reason}: {}",
-            muster_describe::syntax::format_list(names)
-        );
+        eprintln!("muster: kept, because {reason}: {}", muster_plan::syntax::format_list(names));
     }
     Ok(ExitCode::Success)
 }

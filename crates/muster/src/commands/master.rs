@@ -11,13 +11,13 @@ use std::{env, thread};
 
 use clap::{Args, Subcommand};
 use muster_deploy::defaults::MASTER_PORT;
-use muster_describe::task_options::values::parse_resource;
-use muster_frontend::FileError;
-use muster_history::dirs;
 use muster_node::daemon::{self, DaemonError, MasterOptions, MasterStart};
+use muster_plan::task_options::values::parse_resource;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::limits::OPEN_TASKS_MAX;
 use muster_proto::wire::QueueSize;
+use muster_session::FileError;
+use muster_study::dirs;
 use muster_transport::catalog::addresses::wildcard_address;
 use muster_transport::runtime::limits::spawn_thread;
 
@@ -113,7 +113,7 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
     } else {
         dirs::create_private(&projects_dir)
             .map_err(|source| FileError::new(&projects_dir, source))?;
-        if let Err(error) = muster_history::startup_variables::record() {
+        if let Err(error) = muster_study::startup_variables::record() {
             tracing::warn!(%error, "cannot record the names of the exported variables");
         }
         Some(projects_dir.join(project))

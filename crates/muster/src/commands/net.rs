@@ -8,14 +8,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use muster_frontend::connect::address::resolve_address;
-use muster_frontend::connect::find_master::CONNECT_TIMEOUT;
-use muster_frontend::issue_user_credentials;
-use muster_history::dirs;
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::{CloseCode, Frame, Status};
 use muster_report::escape::escape_control;
+use muster_session::connect::address::resolve_address;
+use muster_session::connect::find_master::CONNECT_TIMEOUT;
+use muster_session::issue_user_credentials;
+use muster_study::dirs;
 use muster_transport::certificates::clock_ahead_ms;
 use muster_transport::clock::Clock;
 use muster_transport::endpoint::{Carrier, DialError, Link, LinkKind, Proxy, ProxyError, dial};

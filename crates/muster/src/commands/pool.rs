@@ -13,11 +13,11 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use muster_deploy::pool_site::{PoolError, Site, dry_run_job, wait_for_removal};
-use muster_frontend::FileError;
-use muster_history::dirs;
 use muster_node::pools::{PoolDir, describe};
 use muster_pool::{Definition, Desired};
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_session::FileError;
+use muster_study::dirs;
 
 use crate::output::print;
 

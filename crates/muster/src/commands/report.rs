@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use muster_experiments::predict;
-use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_lines;
 use muster_report::history::page::report_page;
 use muster_report::history::{figures, tables};
 use muster_report::table::Table;
 use muster_report::timeline::Timeline;
+use muster_session::FileError;
 
 use crate::args::EventSource;
 use crate::output::print;

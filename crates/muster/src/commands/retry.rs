@@ -14,25 +14,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 
 use clap::Args;
-use muster_describe::ensemble::MapSpec;
-use muster_describe::task_options::values::{parse_memory, parse_time};
-use muster_frontend::receive::overlaps::report_overlaps;
-use muster_frontend::run::UnfinishedRun;
-use muster_frontend::run::retry::{EndedTask, NewNumbers, Records, Retry};
-use muster_frontend::studies::fetch_submits;
-use muster_frontend::{Client, to_ranges};
-use muster_history::records::last_submit::LastSubmit;
-use muster_history::records::legacy;
-use muster_history::records::recorded_tasks::RecordedTasks;
-use muster_history::records::remembered_submits::RememberedSubmit;
-use muster_history::records::run_record::{RunStart, describe_command};
-use muster_history::records::submitted_tasks::SubmittedTasks;
+use muster_plan::ensemble::MapSpec;
+use muster_plan::task_options::values::{parse_memory, parse_time};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::logs::task_record::TaskState;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::{KnownState, OptionChanges, QueueSize};
 use muster_proto::{Span, TaskId, os_text};
 use muster_report::escape::escape_control;
+use muster_session::receive::overlaps::report_overlaps;
+use muster_session::run::UnfinishedRun;
+use muster_session::run::retry::{EndedTask, NewNumbers, Records, Retry};
+use muster_session::studies::fetch_submits;
+use muster_session::{Client, to_ranges};
+use muster_study::records::last_submit::LastSubmit;
+use muster_study::records::legacy;
+use muster_study::records::recorded_tasks::RecordedTasks;
+use muster_study::records::remembered_submits::RememberedSubmit;
+use muster_study::records::run_record::{RunStart, describe_command};
+use muster_study::records::submitted_tasks::SubmittedTasks;
 
 use crate::args::values::parse_cores;
 use crate::args::{

@@ -16,19 +16,19 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_describe::ensemble::EnsembleSpec;
-use muster_describe::in_place::{DirectoryMarker, MarkerLifetime};
-use muster_frontend::receive::overlaps::report_overlaps;
-use muster_frontend::run::left_results::note_job_log;
-use muster_frontend::run::{ResumeNotes, Run, RunPlan, RunPolicy, table_digest};
-use muster_frontend::scratch::{Cleanup, Scratch, command_scratch};
-use muster_frontend::{Client, MasterUse};
-use muster_history::dirs;
-use muster_history::paths::local_path;
-use muster_history::records::run_record::RunStart;
+use muster_plan::ensemble::EnsembleSpec;
+use muster_plan::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task::InPlace;
 use muster_proto::{Span, TaskId};
+use muster_session::receive::overlaps::report_overlaps;
+use muster_session::run::left_results::note_job_log;
+use muster_session::run::{ResumeNotes, Run, RunPlan, RunPolicy, table_digest};
+use muster_session::scratch::{Cleanup, Scratch, command_scratch};
+use muster_session::{Client, MasterUse};
+use muster_study::dirs;
+use muster_study::paths::local_path;
+use muster_study::records::run_record::RunStart;
 use muster_transport::clock::Clock;
 
 use crate::args::failure_limit::{

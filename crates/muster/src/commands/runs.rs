@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
-use muster_frontend::Client;
-use muster_frontend::studies::join_master;
-use muster_history::dirs;
-use muster_history::records::recorded_run::{Detail, EntryReader, RecordedRun};
-use muster_history::records::run_record::{RunRecord, TaskEntry, run_numbers, with_shell};
-use muster_history::study::{Study, Try};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::os_text;
 use muster_proto::wire::KnownState;
 use muster_report::escape::escape_control;
 use muster_report::text_table::Align::{Left, Right};
 use muster_report::text_table::TextTable;
+use muster_session::Client;
+use muster_session::studies::join_master;
+use muster_study::dirs;
+use muster_study::records::recorded_run::{Detail, EntryReader, RecordedRun};
+use muster_study::records::run_record::{RunRecord, TaskEntry, run_numbers, with_shell};
+use muster_study::study::{Study, Try};
 use muster_transport::runtime::Runtime;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -283,7 +283,7 @@ impl RunSummary<'_> {
     }
 
     fn command_line(&self) -> String {
-        muster_history::records::run_record::describe_command(&self.run.start.words)
+        muster_study::records::run_record::describe_command(&self.run.start.words)
     }
 
     fn to_json(&self) -> Value {

@@ -9,12 +9,12 @@ use muster_deploy::pool_link::connect;
 use muster_deploy::services::definition::{self, OtherHost, ServiceDefinition, ServiceLocation};
 use muster_deploy::services::own_catalog::{self, CATALOG_SERVICE};
 use muster_deploy::services::{self, Manager, ensure_running};
-use muster_frontend::connect::site_keys::SiteKeys;
-use muster_history::dirs;
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_report::text_table::Align::Left;
 use muster_report::text_table::TextTable;
+use muster_session::connect::site_keys::SiteKeys;
+use muster_study::dirs;
 use muster_transport::catalog::addresses::same_host_address;
 use tokio::time::{sleep, timeout};
 

@@ -10,9 +10,9 @@ use std::{env, fs};
 use clap::Args;
 use muster_deploy::defaults::KEPT_SANDBOXES;
 use muster_executor::{find_kept_sandbox, kept_variables_path, remove_expired};
-use muster_history::dirs;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::{MasterId, TaskId};
+use muster_study::dirs;
 
 use crate::args::{BadSelector, MasterAddressArgs, TaskSelector};
 

@@ -116,7 +116,7 @@ fn ssh_host(explicit_host: Option<&String>, record: &SiteRecord) -> Result<Strin
 fn write_stop_order(site: &SiteArgs, order: Option<&StopOrder>) -> Result<(), CommandError> {
     let dir = site.dir()?;
     let written = StopOrder::write(order, &dir);
-    Ok(written.map_err(|source| muster_frontend::FileError::new(&dir, source))?)
+    Ok(written.map_err(|source| muster_session::FileError::new(&dir, source))?)
 }
 
 fn rules(site: &SiteArgs) -> Result<ExitCode, CommandError> {

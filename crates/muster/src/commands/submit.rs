@@ -2,13 +2,13 @@
 
 use std::io::{self, Write};
 
-use muster_describe::in_place::MarkerLifetime;
-use muster_frontend::Client;
-use muster_frontend::run::{LoggedEnds, RunPlan};
+use muster_plan::in_place::MarkerLifetime;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task::{Argv, TaskBody};
 use muster_proto::task_set::TaskRange;
 use muster_proto::wire::QueueSize;
+use muster_session::Client;
+use muster_session::run::{LoggedEnds, RunPlan};
 use serde_json::json;
 
 use crate::args::failure_limit::HaltCondition;

@@ -1,10 +1,10 @@
 //! `muster top`: shows a running project in the terminal.
 
 use clap::Args;
-use muster_frontend::connect::find_master::CONNECT_TIMEOUT;
 use muster_monitor::ProjectFollower;
 use muster_monitor::top::{replay, show_project};
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_session::connect::find_master::CONNECT_TIMEOUT;
 
 use crate::args::{EventSource, MasterAddressArgs};
 use crate::runtime::runtime;

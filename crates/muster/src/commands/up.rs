@@ -14,10 +14,10 @@ use muster_deploy::pool_site::Site;
 use muster_deploy::services::{self, Manager};
 use muster_deploy::step::Step;
 use muster_deploy::{replace_host, tunnel};
-use muster_frontend::connect::joined;
 use muster_pool::{BatchSystem, Definition};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::{Role, Span};
+use muster_session::connect::joined;
 use muster_store::FileSystem;
 use muster_transport::catalog::addresses::same_host_address;
 
@@ -61,7 +61,7 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     // "home" is the site name in a master's certificate.
     account::may_run(Role::Master, "home").map_err(ClusterError::MayNotRunMaster)?;
     Daemon::master(name)?.on_this_host()?;
-    if let Err(error) = muster_history::startup_variables::record() {
+    if let Err(error) = muster_study::startup_variables::record() {
         tracing::warn!(%error, "cannot record the names of the exported variables");
     }
     // An account that may not run a foreman starts only the master.

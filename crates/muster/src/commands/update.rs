@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use clap::{ArgGroup, Args};
-use muster_describe::task_options::{OptionValue, parse_update};
-use muster_frontend::Client;
-use muster_frontend::studies::{UpdateReach, record_update};
+use muster_plan::task_options::{OptionValue, parse_update};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::reason::NoteKind;
 use muster_proto::task::TaskChanges;
 use muster_proto::wire::{KnownState, UpdateTasks, Updated};
+use muster_session::Client;
+use muster_session::studies::{UpdateReach, record_update};
 
 use crate::args::{MasterAddressArgs, TaskSelector, check_not_reissued, confirm_others};
 use crate::error::InvalidOptions;

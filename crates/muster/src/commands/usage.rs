@@ -6,9 +6,6 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-use muster_frontend::FileError;
-use muster_frontend::connect::find_master::stored_projects;
-use muster_history::dirs;
 use muster_node::daemon::{read_task_log, task_log_files};
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -17,6 +14,9 @@ use muster_proto::usage::{Usage, UsageAccount};
 use muster_report::amounts::{count, number};
 use muster_report::escape::escape_control;
 use muster_report::table::Table;
+use muster_session::FileError;
+use muster_session::connect::find_master::stored_projects;
+use muster_study::dirs;
 use muster_transport::clock::wall_ms;
 
 use crate::args::values::parse_span;

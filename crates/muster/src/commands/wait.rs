@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use clap::Args;
-use muster_frontend::studies::read_studies_of_runs;
-use muster_frontend::{Client, ClientError, to_ranges};
-use muster_history::records::submitted_tasks::SubmittedTasks;
-use muster_history::study::History;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::text::escape::escape_control;
 use muster_proto::wire::KnownState;
 use muster_proto::{Role, TaskId};
+use muster_session::studies::read_studies_of_runs;
+use muster_session::{Client, ClientError, to_ranges};
+use muster_study::records::submitted_tasks::SubmittedTasks;
+use muster_study::study::History;
 use tokio::time::timeout;
 
 use crate::args::{

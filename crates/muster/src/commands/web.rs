@@ -4,12 +4,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use clap::Args;
-use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation};
-use muster_frontend::{FileError, user_credentials};
 use muster_monitor::web::{Access, ServedProjects, Server, parse_token};
 use muster_monitor::{CatalogFollower, ProjectFollower};
 use muster_node::daemon::service_dir;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_session::connect::find_master::{CONNECT_TIMEOUT, MasterLocation};
+use muster_session::{FileError, user_credentials};
 use muster_transport::identity::Credentials;
 use muster_transport::keys::keep_renewed;
 use tokio::net::TcpListener;

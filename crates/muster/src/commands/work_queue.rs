@@ -13,10 +13,10 @@ use std::fs;
 
 use clap::error::ErrorKind;
 use clap::{Args, Command};
-use muster_frontend::connect::find_master::MasterLocation;
-use muster_local::work_queue::keys_of_password;
+use muster_embedded::work_queue::keys_of_password;
 use muster_node::daemon::DaemonError;
 use muster_proto::diagnostic::CommandError;
+use muster_session::connect::find_master::MasterLocation;
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 pub use factory::{WorkQueueFactoryArgs, factory};

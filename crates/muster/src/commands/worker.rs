@@ -19,11 +19,6 @@ use std::{env, fs};
 use clap::Args;
 use muster_deploy::defaults::KEPT_SANDBOXES;
 use muster_deploy::task_protection::{ProtectionArgs, WorkerSetting};
-use muster_describe::task_options::values::parse_resource;
-use muster_frontend::FileError;
-use muster_frontend::connect::address::{BadAddress, given_address};
-use muster_frontend::connect::joined;
-use muster_history::dirs;
 use muster_node::catalog::NamePattern;
 use muster_node::daemon::{
     self, DaemonError, DaemonOptions, Discovery, FileSource, ParentSource, ParentState,
@@ -31,12 +26,17 @@ use muster_node::daemon::{
 };
 use muster_node::host::{self, Pinning, gpu_features, host_features};
 use muster_node::task_runner::{EnvSource, Gpus, OwnedJob, TaskProtection};
+use muster_plan::task_options::values::parse_resource;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::fit::usable_time;
 use muster_proto::limits::{RESULT_HOLD_MAX, WORKER_DISK_BYTES};
 use muster_proto::nodes::{JobLayout, OWNED_JOB_IDLE_MAX};
 use muster_proto::served_people::ServedPeople;
 use muster_proto::{Resources, Span};
+use muster_session::FileError;
+use muster_session::connect::address::{BadAddress, given_address};
+use muster_session::connect::joined;
+use muster_study::dirs;
 use muster_transport::certificates::redeem_worker_token;
 use muster_transport::clock::Clock;
 use muster_transport::host::{Grant, host_name, short_host_name};

@@ -1,12 +1,12 @@
 //! `muster workers`: lists the workers of a project at all sites.
 
 use clap::Args;
-use muster_frontend::connect::status_json;
 use muster_proto::Resources;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::{WorkerInfo, pool_of_worker};
 use muster_report::escape::{escape_control, escape_lines};
 use muster_report::live::tables;
+use muster_session::connect::status_json;
 use serde_json::{Value as Json, json};
 
 use crate::args::MasterAddressArgs;

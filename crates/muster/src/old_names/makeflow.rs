@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::PathBuf;
 
-use muster_describe::arguments::plain_text;
+use muster_plan::arguments::plain_text;
 use serde_json::Value;
 
 /// Rewrites `-cTYPE` as `--clean=TYPE`, and replaces `--argv FILE` with the options in that file.

@@ -3,14 +3,14 @@
 use std::fmt::Write as _;
 use std::io::{self, Write};
 
-use muster_describe::arguments::PlaceholderText;
-use muster_describe::ensemble::{Ensemble, EnsembleSpec, InputFiles};
-use muster_history::paths::local_path;
+use muster_plan::arguments::PlaceholderText;
+use muster_plan::ensemble::{Ensemble, EnsembleSpec, InputFiles};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::os_text;
 use muster_proto::task::{OutputLocation, ReturnWhen};
 use muster_proto::text::quantity::counted;
 use muster_report::escape::escape_control;
+use muster_study::paths::local_path;
 
 use crate::output::{print_warnings, shell_quote, stdout_error};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use muster_describe::task_options::host_list::describe_unknown;
-use muster_frontend::Client;
-use muster_local::own_workers::OwnWorkers;
+use muster_embedded::own_workers::OwnWorkers;
+use muster_plan::task_options::host_list::describe_unknown;
+use muster_session::Client;
 use tokio::time::timeout;
 
 use super::print_warnings;

@@ -1,9 +1,9 @@
 //! Reports the tasks that `--resume` keeps.
 
-use muster_describe::syntax::Syntax;
-use muster_frontend::run::ResumeNotes;
+use muster_plan::syntax::Syntax;
 use muster_proto::diagnostic::ExitCode;
 use muster_proto::text::quantity::counted;
+use muster_session::run::ResumeNotes;
 
 use super::print_warnings;
 

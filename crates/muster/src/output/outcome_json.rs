@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use muster_frontend::receive::download::TaskStreams;
 use muster_proto::os_text;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
 use muster_report::outcome::describe_outcome;
+use muster_session::receive::download::TaskStreams;
 use serde_json::json;
 
 /// Converts a task's outcome, output streams and optional command line to JSON.

@@ -2,9 +2,9 @@
 
 use std::io::{self, Write};
 
-use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_report::escape::escape_control;
+use muster_session::FileError;
 
 /// Writes `text` to standard output, ignoring a broken pipe.
 ///

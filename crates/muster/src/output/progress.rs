@@ -98,7 +98,7 @@ impl ProgressPrinter {
             Style::Silent => return,
             // Skip the redraw during an ssh login, because it would erase the password prompt.
             // Later bars start below the prompt.
-            Style::Bars { drawn, .. } if muster_frontend::connect::ssh_login::is_logging_in() => {
+            Style::Bars { drawn, .. } if muster_session::connect::ssh_login::is_logging_in() => {
                 *drawn = 0;
                 return;
             }

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use muster_frontend::FileError;
 use muster_report::history::History;
 use muster_report::history::page::report_page;
+use muster_session::FileError;
 
 /// Renders `history` as an HTML report, and writes it to `path`.
 ///

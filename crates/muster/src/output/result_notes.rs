@@ -5,11 +5,11 @@ use std::fmt::Write as _;
 use std::mem::discriminant;
 use std::path::Path;
 
-use muster_frontend::places::{RenamedResult, ResultNotes, WorkerUlimit};
-use muster_frontend::run::UnplacedResults;
 use muster_proto::task_set::format_ranges;
 use muster_proto::text::quantity::counted;
 use muster_report::escape::escape_control;
+use muster_session::places::{RenamedResult, ResultNotes, WorkerUlimit};
+use muster_session::run::UnplacedResults;
 
 /// Describes results that could not be saved. This is printed even with `--quiet`.
 pub fn describe_unsaved(unsaved: &UnplacedResults, can_resume: bool) -> String {

@@ -1,6 +1,6 @@
 //! Prints the warnings and notes about a command's tasks.
 
-use muster_describe::ensemble::{Ensemble, EnsembleSpec};
+use muster_plan::ensemble::{Ensemble, EnsembleSpec};
 use muster_proto::os_text;
 use muster_report::escape::escape_control;
 

@@ -7,18 +7,18 @@
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Write as _};
 
-use muster_describe::ensemble::{Ensemble, EnsembleTask};
-use muster_frontend::places::RenamedResult;
-use muster_frontend::receive::download::TaskStreams;
-use muster_frontend::receive::notes::{RunNotes, UnmatchedPatterns};
-use muster_frontend::run::{DeliveredTask, RunEvent, RunObserver, RunPlan, RunReport};
-use muster_frontend::{StreamContents, to_ranges};
+use muster_plan::ensemble::{Ensemble, EnsembleTask};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::outcome::OutcomeKind;
 use muster_proto::task_set::{TaskSet, describe_tasks};
 use muster_proto::wire::KnownState;
 use muster_report::escape::escape_control;
+use muster_session::places::RenamedResult;
+use muster_session::receive::download::TaskStreams;
+use muster_session::receive::notes::{RunNotes, UnmatchedPatterns};
+use muster_session::run::{DeliveredTask, RunEvent, RunObserver, RunPlan, RunReport};
+use muster_session::{StreamContents, to_ranges};
 use muster_store::Durability;
 use muster_transport::clock::Clock;
 use serde_json::json;

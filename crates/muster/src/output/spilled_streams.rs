@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use muster_frontend::StreamContents;
+use muster_session::StreamContents;
 
 use super::streams::TaggedStreams;
 

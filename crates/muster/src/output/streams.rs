@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::Path;
 
-use muster_frontend::StreamContents;
-use muster_frontend::receive::download::TaskStreams;
+use muster_session::StreamContents;
+use muster_session::receive::download::TaskStreams;
 
 use super::spilled_streams::SpilledStreams;
 

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use muster_frontend::receive::failure_reports::FailureReports;
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::text::explanation_text::describe_named_loss;
 use muster_proto::text::missing_part::MissingPart;
@@ -13,6 +12,7 @@ use muster_proto::text::quantity::counted;
 use muster_proto::wire::{LinkStatus, StatusReply};
 use muster_proto::{Role, Span, TaskId};
 use muster_report::escape::escape_control;
+use muster_session::receive::failure_reports::FailureReports;
 
 /// The outcomes so far.
 #[derive(Debug)]

@@ -6,17 +6,17 @@
 
 use std::time::Duration;
 
-use muster_describe::syntax::format_list;
-use muster_frontend::Client;
-use muster_history::dirs;
-use muster_history::records::last_wait::{LastWaits, WaitScope};
-use muster_history::records::run_index::RunIndex;
-use muster_history::records::submitted_tasks::{SubmitHistory, SubmittedTasks};
-use muster_history::study::{Row, RowStates, Study};
+use muster_plan::syntax::format_list;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::TaskSet;
 use muster_proto::text::quantity::counted;
 use muster_proto::wire::KnownState;
+use muster_session::Client;
+use muster_study::dirs;
+use muster_study::records::last_wait::{LastWaits, WaitScope};
+use muster_study::records::run_index::RunIndex;
+use muster_study::records::submitted_tasks::{SubmitHistory, SubmittedTasks};
+use muster_study::study::{Row, RowStates, Study};
 use tokio::time::sleep;
 
 use super::Waiter;

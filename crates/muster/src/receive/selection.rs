@@ -9,16 +9,16 @@
 
 use std::collections::BTreeMap;
 
-use muster_frontend::Client;
-use muster_frontend::run::{describe_stored_again, store_again};
-use muster_frontend::studies::read_studies_of_runs;
-use muster_history::records::submitted_tasks::{SubmitHistory, SubmittedTasks};
-use muster_history::study::{History, RowStates};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::task_set::{TaskRange, TaskSet};
 use muster_proto::wire::{KnownState, StateRange};
 use muster_proto::{Role, TaskId};
+use muster_session::Client;
+use muster_session::run::{describe_stored_again, store_again};
+use muster_session::studies::read_studies_of_runs;
+use muster_study::records::submitted_tasks::{SubmitHistory, SubmittedTasks};
+use muster_study::study::{History, RowStates};
 
 use crate::args::{BadSelector, TaskSelector, describe_tasks, existing_tasks};
 use crate::task_list::TaskFilter;

@@ -6,17 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use muster_frontend::Client;
-use muster_frontend::studies::{load_standings, read_studies_of_runs};
-use muster_history::records::last_wait::WaitScope;
-use muster_history::records::submitted_tasks::SubmittedTasks;
-use muster_history::study::{History, RowStates, Standings};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::TaskSet;
 use muster_proto::text::quantity::counted;
 use muster_proto::wire::KnownState;
 use muster_report::escape::escape_control;
+use muster_session::Client;
+use muster_session::studies::{load_standings, read_studies_of_runs};
+use muster_study::records::last_wait::WaitScope;
+use muster_study::records::submitted_tasks::SubmittedTasks;
+use muster_study::study::{History, RowStates, Standings};
 use tokio::time::sleep;
 
 use crate::output::print;

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::PathBuf;
 
-use muster_history::dirs;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_study::dirs;
 
 /// Returns the state directory of the foreman for `site`. If `site` is `None`, returns the
 /// directory of the user's only foreman, and fails if there are several.

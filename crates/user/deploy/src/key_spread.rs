@@ -10,11 +10,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_frontend::connect::find_master::{self, MasterLocation};
-use muster_frontend::user_credentials;
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Pattern, Value};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::{Digest, Peer, Role};
+use muster_session::connect::find_master::{self, MasterLocation};
+use muster_session::user_credentials;
 use muster_transport::catalog::CatalogClient;
 use muster_transport::catalog::addresses::resolve;
 use muster_transport::endpoint::trust_exchange::push_trust_list;

@@ -7,11 +7,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_frontend::{Client, ClientOptions, ShareDir, user_credentials};
 use muster_node::pools::{ParentLink, PoolParent, SiteAnswer};
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::wire::Pools;
+use muster_session::{Client, ClientOptions, ShareDir, user_credentials};
 
 /// A client that connects on first use, and reconnects after an error.
 #[derive(Debug, Default)]
@@ -52,7 +52,7 @@ pub async fn connect(address: SocketAddr, role: Role, keys: &Path) -> Result<Cli
         address,
         role,
         project: None,
-        relocation: muster_frontend::Relocation::None,
+        relocation: muster_session::Relocation::None,
         credentials: Arc::new(user_credentials(Some(keys.to_owned()))?),
         reconnect_timeout: CONNECT_TIMEOUT,
         share_dir: ShareDir::PerUser,

@@ -5,8 +5,6 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
-use muster_frontend::connect::site_keys::SiteKeys;
-use muster_history::dirs;
 use muster_node::pools::{
     PoolDir, PoolParent, Ran, Submitter, TestRun, describe, finish_removal, pools_of, test_run,
     trial,
@@ -14,7 +12,9 @@ use muster_node::pools::{
 use muster_pool::{BatchSystem, Definition, Desired, Job, JobRequest};
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_session::connect::site_keys::SiteKeys;
 use muster_store::DirLock;
+use muster_study::dirs;
 use muster_transport::catalog::addresses::wildcard_address;
 
 use crate::defaults::FOREMAN_PORT;

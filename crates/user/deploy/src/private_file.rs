@@ -5,10 +5,10 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use muster_frontend::FileError;
-use muster_history::dirs;
+use muster_session::FileError;
 use muster_store::Durability;
 use muster_store::publish::write_file;
+use muster_study::dirs;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -23,11 +23,11 @@ use std::path::PathBuf;
 use std::{fs, io};
 
 use clap::Subcommand;
-use muster_frontend::FileError;
-use muster_history::dirs;
 use muster_node::daemon::DaemonError;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_report::escape::escape_control;
+use muster_session::FileError;
+use muster_study::dirs;
 use serde::{Deserialize, Serialize};
 
 use crate::{private_file, tunnel};

@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use muster_frontend::connect::find_master::MasterLocation;
-use muster_frontend::connect::joined;
-use muster_history::dirs;
 use muster_proto::Peer;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::peer::is_name;
 use muster_proto::wire::copies::{CopyRequest, Reply};
+use muster_session::connect::find_master::MasterLocation;
+use muster_session::connect::joined;
+use muster_study::dirs;
 use muster_transport::identity::{Authority, Credentials};
 use muster_transport::keys::KnownReplicas;
 use serde::{Deserialize, Serialize};
@@ -192,7 +192,7 @@ fn deny_lost_host(master: &MasterLocation) -> Result<(), CommandError> {
 }
 
 fn catalog_location() -> MasterLocation {
-    let catalog = muster_frontend::queue::catalog_addresses(None);
+    let catalog = muster_session::queue::catalog_addresses(None);
     MasterLocation {
         catalog: (!catalog.is_empty()).then_some(catalog),
         ..MasterLocation::default()

@@ -5,9 +5,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use muster_frontend::FileError;
-use muster_history::dirs;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_session::FileError;
+use muster_study::dirs;
 use muster_transport::clock::wall_ms;
 use muster_transport::keys::JoinedHost;
 

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use muster_describe::task_options::values::parse_name;
-use muster_history::dirs;
 use muster_node::daemon::DaemonOptions;
 use muster_node::task_runner::file_access::{FileAccess, can_confine_guests, has_landlock};
 use muster_node::task_runner::{TaskProtection, allow_prolog_software};
+use muster_plan::task_options::values::parse_name;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::protection::{Means, Protection, TRUSTED_MAX};
+use muster_study::dirs;
 use muster_transport::keys::account_people;
 
 /// Options that limit what tasks can reach.

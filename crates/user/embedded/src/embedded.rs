@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_frontend::{Client, ClientError, ClientOptions, ShareDir};
 use muster_proto::diagnostic::Diagnostic;
 use muster_proto::{Peer, Role};
+use muster_session::{Client, ClientError, ClientOptions, ShareDir};
 use muster_store::HostShare;
 use muster_transport::identity::{Authority, IdentityError};
 use muster_transport::tasks::Tasks;
@@ -171,7 +171,7 @@ impl EmbeddedFederation {
             role: Role::Master,
             address,
             project: None,
-            relocation: muster_frontend::Relocation::None,
+            relocation: muster_session::Relocation::None,
             credentials: Arc::new(credentials),
             reconnect_timeout: RECONNECT_TIMEOUT,
             share_dir: ShareDir::Path(share_dir.into()),

@@ -6,9 +6,9 @@ use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use muster_describe::library::{CheckedOptions, NewTask};
-use muster_frontend::queue::{CallError, QueueHandle, QueueParts, RemoteMaster};
-use muster_frontend::scratch::Scratch;
+use muster_plan::library::{CheckedOptions, NewTask};
+use muster_session::queue::{CallError, QueueHandle, QueueParts, RemoteMaster};
+use muster_session::scratch::Scratch;
 
 use crate::embedded_master::EmbeddedMaster;
 use crate::local_sites::{LocalSites, LocalSitesPlan, StopMode};

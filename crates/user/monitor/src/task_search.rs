@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use muster_frontend::connect::task_places::TaskPlaces;
-use muster_frontend::{Client, ClientError};
 use muster_proto::TaskId;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::phase::Phase;
 use muster_proto::task_set::{TaskRange, TaskSet};
 use muster_proto::wire::{ExplainSubject, OutputSource};
 use muster_report::live::pages::{LiveOutput, PhaseFilter, TaskListFilter};
+use muster_session::connect::task_places::TaskPlaces;
+use muster_session::{Client, ClientError};
 use tokio::time::timeout;
 
 /// One page of search results.

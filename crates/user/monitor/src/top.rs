@@ -10,13 +10,13 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-use muster_frontend::{Client, ClientError, FileError};
 use muster_node::runtime::SystemError;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::phase::Phase;
 use muster_report::live::LiveProject;
+use muster_session::{Client, ClientError, FileError};
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use tokio::sync::mpsc;
 use tokio::time::sleep;

@@ -14,10 +14,10 @@ mod missing_names;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use muster_history::paths::local_path;
-use muster_history::sent_files::SentFiles;
 use muster_proto::RelPath;
 use muster_store::glob::ExcludedPaths;
+use muster_study::paths::local_path;
+use muster_study::sent_files::SentFiles;
 
 use crate::arguments::{CommandPattern, CommandWord, Row};
 use crate::input_pattern::is_input_pattern;

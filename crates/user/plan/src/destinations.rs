@@ -5,10 +5,10 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_history::paths::local_path;
 use muster_proto::task::OutputLocation;
 use muster_proto::{RelPath, os_text};
 use muster_store::glob::{PathPattern, SEARCH_STEPS_MAX, SearchError, is_pattern};
+use muster_study::paths::local_path;
 
 /// Where the outputs of one task go.
 #[derive(Clone, Debug)]

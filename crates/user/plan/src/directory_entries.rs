@@ -3,8 +3,8 @@
 use std::fs::{self, Metadata};
 use std::os::unix::ffi::OsStrExt as _;
 
-use muster_history::paths::local_path;
 use muster_proto::os_text;
+use muster_study::paths::local_path;
 
 /// Lists a directory recursively, each directory before its contents. Does not follow symbolic
 /// links, and skips paths for which `should_include` returns false.

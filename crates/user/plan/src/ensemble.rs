@@ -33,9 +33,6 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use muster_history::dependency::TaskDependency;
-use muster_history::paths::local_path;
-use muster_history::records::deliveries::Deliveries;
 use muster_proto::task::{
     Argv, Command, FileRef, InPlace, InputFile, OutputFile, OutputLocation, ReturnWhen, TaskBody,
     Template, WHOLE_DIRECTORY,
@@ -43,6 +40,9 @@ use muster_proto::task::{
 use muster_proto::task_set::TaskSet;
 use muster_proto::{Digest, Resources, SourceUrl, os_text};
 use muster_store::glob::{ExcludedPaths, is_pattern};
+use muster_study::dependency::TaskDependency;
+use muster_study::paths::local_path;
+use muster_study::records::deliveries::Deliveries;
 use rustix::fs::Access;
 
 use crate::arguments::{ArgumentSources, CommandPattern, PlaceholderText, Row};
@@ -116,7 +116,7 @@ pub struct Ensemble {
     /// The options for resources and time that have placeholders.
     row_options: Vec<PerRowOption>,
     /// The updates of the tasks' earlier tries, which override `settings` and `row_options`.
-    inherited_updates: Vec<muster_history::records::updates::RunUpdate>,
+    inherited_updates: Vec<muster_study::records::updates::RunUpdate>,
     /// The number of tasks that a master already has. These tasks are ordered last.
     submitted_count: u64,
     dependencies: Vec<TaskDependency>,
@@ -537,7 +537,7 @@ impl Ensemble {
 
     /// Returns the stamps of the files that the tasks see without naming them, or `None` if the
     /// tasks run in place or see only named files.
-    pub fn seen_files(&self) -> Option<&muster_history::fingerprint::Listing> {
+    pub fn seen_files(&self) -> Option<&muster_study::fingerprint::Listing> {
         Some(&self.directory.as_ref()?.stamps)
     }
 

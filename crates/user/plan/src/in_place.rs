@@ -13,9 +13,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{env, io};
 
-use muster_history::dirs;
 use muster_proto::os_text;
 use muster_proto::task::InPlace;
+use muster_study::dirs;
 use rustix::process::{Resource, getrlimit};
 
 /// The marker for the current directory.

@@ -4,10 +4,10 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use muster_history::paths::local_path;
 use muster_proto::limits::SANDBOX_FILES_MAX;
 use muster_proto::os_text;
 use muster_store::glob::{PathPattern, SEARCH_STEPS_MAX, SearchError, is_pattern};
+use muster_study::paths::local_path;
 
 /// Whether `text` is a pattern. An existing file with exactly this name takes precedence.
 pub fn is_input_pattern(text: &str) -> bool {

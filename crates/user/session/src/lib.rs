@@ -3,9 +3,9 @@
 //!
 //! This crate is internal, and may change in any release. Rust applications use `muster-client`.
 //!
-//! `muster-describe` builds tasks, [`submit`] sends them over a session from [`connect`], and
+//! `muster-plan` builds tasks, [`submit`] sends them over a session from [`connect`], and
 //! [`receive`] downloads their results. [`run`] combines these steps, and writes the records of
-//! `muster-history`. [`queue`] performs them in the background for library clients. `muster-local`
+//! `muster-study`. [`queue`] performs them in the background for library clients. `muster-embedded`
 //! starts the masters that a command or a queue owns.
 //!
 //! Unless it says otherwise, a function that takes a [`Client`] fails if the master cannot be reached

@@ -20,14 +20,14 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use muster_history::digest::truncate_digest;
-use muster_history::dirs;
-use muster_history::file_time::{FileTime, file_system_time};
-use muster_history::records::deliveries::{Delivery, DeliveryFinder};
 use muster_proto::outcome::OutputModes;
 use muster_proto::task::{FileAttributes, FileRef};
 use muster_proto::task_set::TaskRange;
 use muster_proto::{Digest, RelPath, TaskId};
+use muster_study::digest::truncate_digest;
+use muster_study::dirs;
+use muster_study::file_time::{FileTime, file_system_time};
+use muster_study::records::deliveries::{Delivery, DeliveryFinder};
 use muster_transport::clock::wall_ms;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
 

@@ -29,7 +29,7 @@ use std::io;
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 
-use muster_describe::library::TaskInputs;
+use muster_plan::library::TaskInputs;
 use muster_transport::identity::Credentials;
 use muster_transport::runtime::Runtime;
 

@@ -37,11 +37,11 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use muster_describe::ensemble::Ensemble;
-use muster_history::records::recorded_tasks::RecordedTasks;
+use muster_plan::ensemble::Ensemble;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
 use muster_proto::wire::StatusReply;
+use muster_study::records::recorded_tasks::RecordedTasks;
 use tokio::sync::{mpsc, watch};
 
 use crate::places::{ResultNotes, ResultPlaces};

@@ -1,22 +1,22 @@
-//! Joins this computer's records with what a master knows. `muster-history` has the rules, and this
+//! Joins this computer's records with what a master knows. `muster-study` has the rules, and this
 //! module fetches the data for them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use muster_history::dirs;
-use muster_history::records::last_submit::LastSubmit;
-use muster_history::records::remembered_submits::RememberedSubmit;
-use muster_history::records::run_record::{RecordWriter, RunEntry};
-use muster_history::records::submitted_tasks::SubmittedTasks;
-use muster_history::records::updates::{EncodedChanges, RunUpdate};
-use muster_history::signer::Signer;
-use muster_history::study::{History, MasterTasks, Standings, Study};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::submit::RowRange;
 use muster_proto::task::TaskChanges;
 use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_study::dirs;
+use muster_study::records::last_submit::LastSubmit;
+use muster_study::records::remembered_submits::RememberedSubmit;
+use muster_study::records::run_record::{RecordWriter, RunEntry};
+use muster_study::records::submitted_tasks::SubmittedTasks;
+use muster_study::records::updates::{EncodedChanges, RunUpdate};
+use muster_study::signer::Signer;
+use muster_study::study::{History, MasterTasks, Standings, Study};
 use tokio::time::sleep;
 
 use crate::{Client, ClientError, FileError};

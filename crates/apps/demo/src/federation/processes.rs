@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_frontend::connect::find_master::MasterLocation;
-use muster_frontend::{Client, ClientOptions, FileError, Relocation, ShareDir, user_credentials};
-use muster_local::embedded::{ChildProcess, EmbeddedCatalog, EmbeddedError, ProcessSpec};
+use muster_embedded::embedded::{ChildProcess, EmbeddedCatalog, EmbeddedError, ProcessSpec};
 use muster_monitor::CatalogFollower;
 use muster_monitor::web::{Access, ServedProjects, Server};
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
+use muster_session::connect::find_master::MasterLocation;
+use muster_session::{Client, ClientOptions, FileError, Relocation, ShareDir, user_credentials};
 use muster_store::Durability;
 use muster_transport::identity::Credentials;
 use tokio::net::TcpListener;

@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use muster_frontend::{FileError, OutcomeWatch};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::{Command, FileRef, InputFile, InputKind, TaskBody, Template};
 use muster_proto::wire::StatusReply;
 use muster_proto::{Digest, Resources};
+use muster_session::{FileError, OutcomeWatch};
 
 use super::script::until;
 use super::timed_task::padded;

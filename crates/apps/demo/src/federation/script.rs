@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use muster_frontend::ClientError;
-use muster_local::embedded::ChildProcess;
+use muster_embedded::embedded::ChildProcess;
 use muster_proto::diagnostic::CommandError;
 use muster_report::amounts::bytes;
+use muster_session::ClientError;
 use muster_transport::catalog::find_project::find_project;
 use muster_transport::catalog::{CatalogClient, CatalogError};
 use tokio::time::{sleep, timeout};

@@ -5,8 +5,8 @@
 
 use std::fs;
 
-use muster_frontend::FileError;
 use muster_proto::outcome::{Outcome, RunResult};
+use muster_session::FileError;
 
 use super::evidence::FinishedTask;
 use crate::rounds::successful_result;

@@ -7,7 +7,7 @@ use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use muster_frontend::FileError;
+use muster_session::FileError;
 use muster_workflow::pairs::{PairBlock, cells};
 
 use super::Sets;

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use muster_describe::arguments::plain_text;
-use muster_frontend::FileError;
-use muster_history::paths::local_path;
+use muster_plan::arguments::plain_text;
+use muster_session::FileError;
+use muster_study::paths::local_path;
 
 use super::compare::PairResult;
 

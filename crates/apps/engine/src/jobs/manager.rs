@@ -13,20 +13,15 @@ use std::sync::mpsc::{RecvTimeoutError, Sender};
 use std::time::Duration;
 use std::{fs, io, thread};
 
-use muster_describe::destinations::OutputDestination;
-use muster_describe::library::{
+use muster_embedded::local_sites::StopMode;
+use muster_embedded::queue::{LocalWorkers, MasterSettings, OwningQueue};
+use muster_node::runtime::SystemError;
+use muster_plan::destinations::OutputDestination;
+use muster_plan::library::{
     InputSource, NewInput, NewOutput, NewTask, default_template, shell_words,
 };
-use muster_describe::sandbox_path::parse_sandbox_path;
-use muster_describe::task_options::{InheritedVariables, select_variables};
-use muster_frontend::FileError;
-use muster_frontend::connect::find_master::RECONNECT_TIMEOUT;
-use muster_frontend::queue::{
-    CallError, EndedTask, PendingTask, QueueRequest, QueueState, RemoteMaster, TaskError,
-};
-use muster_local::local_sites::StopMode;
-use muster_local::queue::{LocalWorkers, MasterSettings, OwningQueue};
-use muster_node::runtime::SystemError;
+use muster_plan::sandbox_path::parse_sandbox_path;
+use muster_plan::task_options::{InheritedVariables, select_variables};
 use muster_proto::counted::Counted;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::TaskIdentity;
@@ -36,6 +31,11 @@ use muster_proto::task::{
     Dependency, DependencyKind, InputFile, OutputLocation, OutputNeed, Policy, ReturnWhen, Template,
 };
 use muster_proto::{RelPath, TaskId};
+use muster_session::FileError;
+use muster_session::connect::find_master::RECONNECT_TIMEOUT;
+use muster_session::queue::{
+    CallError, EndedTask, PendingTask, QueueRequest, QueueState, RemoteMaster, TaskError,
+};
 
 use super::batch_workers::BatchWorkers;
 use super::{JobEnd, JobSource, Skipped, WorkflowJob, WorkflowJobEvent};
@@ -469,7 +469,7 @@ fn to_job_end(ended: EndedTask) -> JobEnd {
     };
     // Treat an unreadable stream as empty. A stream is unreadable only if its file was deleted with
     // the job's directory.
-    let read = |stream: &muster_frontend::StreamContents| stream.read().unwrap_or_default();
+    let read = |stream: &muster_session::StreamContents| stream.read().unwrap_or_default();
     let mut stderr = read(&ended.downloaded.stderr);
     for name in &ended.downloaded.left_out {
         let warning = format!(

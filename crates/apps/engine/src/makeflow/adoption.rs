@@ -13,16 +13,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-use muster_describe::sandbox_path::parse_sandbox_path;
-use muster_frontend::Client;
-use muster_history::paths::local_path;
 use muster_node::runtime::runtime;
+use muster_plan::sandbox_path::parse_sandbox_path;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::task::InputFile;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::QueueSize;
 use muster_proto::{RelPath, TaskId};
+use muster_session::Client;
+use muster_study::paths::local_path;
 use muster_workflow::makeflow::log::{FORGET_TASKS, RuleTask, fingerprint};
 use muster_workflow::makeflow::up_to_date::RuleStatus;
 use muster_workflow::makeflow::{Rule, RuleFile};

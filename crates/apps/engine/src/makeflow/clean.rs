@@ -8,11 +8,11 @@ use std::path::Path;
 use std::process::Command;
 use std::{fs, io};
 
-use muster_frontend::FileError;
-use muster_history::paths::local_path;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
+use muster_session::FileError;
+use muster_study::paths::local_path;
 use muster_workflow::makeflow::directories::plain_name;
 use muster_workflow::makeflow::jx::Decimals;
 use muster_workflow::makeflow::log::{self, Logged, RuleTask};

@@ -12,11 +12,11 @@
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
-use muster_frontend::FileError;
-use muster_frontend::places::RenameReason;
-use muster_history::paths::local_path;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::text::escape::escape_control;
+use muster_session::FileError;
+use muster_session::places::RenameReason;
+use muster_study::paths::local_path;
 use muster_workflow::makeflow::directories::directories_above;
 use muster_workflow::makeflow::log::{RuleStamp, RuleState, fingerprint};
 use muster_workflow::makeflow::up_to_date::stamp_of_outputs;

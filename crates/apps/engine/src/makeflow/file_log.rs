@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use muster_frontend::FileError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
+use muster_session::FileError;
 use muster_transport::clock::wall_ms;
 use muster_workflow::makeflow::Makeflow;
 use muster_workflow::makeflow::jx::Decimals;

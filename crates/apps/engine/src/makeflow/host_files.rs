@@ -7,10 +7,10 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use muster_describe::directory_entries;
-use muster_history::paths::local_path;
+use muster_plan::directory_entries;
 use muster_proto::os_text;
 use muster_store::glob::is_tool_directory;
+use muster_study::paths::local_path;
 use muster_workflow::makeflow::Makeflow;
 use muster_workflow::makeflow::directories::plain_name;
 use muster_workflow::makeflow::up_to_date::{DirectoryState, FileState, Files, SLACK_US};

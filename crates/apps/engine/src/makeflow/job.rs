@@ -3,11 +3,11 @@
 //! A job runs either in a sandbox, to which its files are transferred, or in place. A *local* rule
 //! runs on this host instead of on a worker.
 
-use muster_history::paths::local_path;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::text::shell::quote;
 use muster_proto::{Resources, Span};
+use muster_study::paths::local_path;
 use muster_workflow::makeflow::directories::directories_above;
 use muster_workflow::makeflow::up_to_date::nested_context_hash;
 use muster_workflow::makeflow::{Action, BATCH_OPTIONS, Rule, RuleFile, RuleResources};

@@ -9,8 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use muster_describe::arguments::plain_text;
-use muster_history::paths::local_path;
+use muster_plan::arguments::plain_text;
+use muster_study::paths::local_path;
 use muster_workflow::makeflow::jx::{self, External};
 use muster_workflow::makeflow::limits::WORKFLOW_DEPTH;
 use muster_workflow::makeflow::{Action, Makeflow, Rule, from_json, parse};

@@ -24,8 +24,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use muster_frontend::FileError;
-use muster_history::paths::local_path;
+use muster_session::FileError;
+use muster_study::paths::local_path;
 use muster_workflow::makeflow::directories::{directories_above, plain_name};
 use muster_workflow::makeflow::log::{Logged, Owned, name_hash};
 use muster_workflow::makeflow::up_to_date::SLACK_US;

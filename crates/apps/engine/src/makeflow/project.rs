@@ -5,9 +5,9 @@
 //! this command exits. The log maps rules to tasks, so that a later run of the workflow can reuse
 //! the tasks.
 
-use muster_history::paths::local_path;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::limits::LISTED_FILES_MAX;
+use muster_study::paths::local_path;
 use muster_workflow::makeflow::log::fingerprint;
 use muster_workflow::makeflow::{Action, RuleFile};
 

@@ -1,6 +1,6 @@
 //! Lets workers run Makeflow rules in place on a shared file system.
 
-use muster_describe::in_place::{DirectoryMarker, MarkerLifetime};
+use muster_plan::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::InPlace;
 

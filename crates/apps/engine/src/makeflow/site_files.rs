@@ -11,8 +11,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_frontend::FileError;
-use muster_history::paths::local_path;
 use muster_node::runtime::runtime;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
@@ -20,6 +18,8 @@ use muster_proto::limits::OUTCOMES_OUT_MAX;
 use muster_proto::numbering::TaskIdentity;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::ChangedOutputs;
+use muster_session::FileError;
+use muster_study::paths::local_path;
 use muster_workflow::makeflow::log::{RuleAtSite, begin_line, fingerprint};
 use muster_workflow::makeflow::up_to_date::RuleStatus;
 use muster_workflow::makeflow::{Collection, RuleFile};

@@ -6,11 +6,11 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-use muster_describe::arguments::plain_text;
-use muster_frontend::FileError;
-use muster_history::paths::local_path;
+use muster_plan::arguments::plain_text;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
+use muster_session::FileError;
+use muster_study::paths::local_path;
 use muster_workflow::makeflow::jx::{self, Decimals, External, Variables};
 use muster_workflow::makeflow::{Graph, Makeflow, from_json, limits, parse};
 use serde_json::Value;

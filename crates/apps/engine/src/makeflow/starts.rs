@@ -3,11 +3,11 @@
 
 use std::fs;
 
-use muster_frontend::FileError;
-use muster_history::paths::local_path;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::text::escape::escape_control;
+use muster_session::FileError;
+use muster_study::paths::local_path;
 use muster_workflow::makeflow::directories::{created_directory, directories_above};
 use muster_workflow::makeflow::log::{RuleState, begin_line};
 use muster_workflow::makeflow::up_to_date::{RuleStatus, stamp_of_directories, stamp_of_inputs};

@@ -9,11 +9,11 @@ use std::fs;
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
-use muster_frontend::FileError;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_sand::kernel::{self, Format, KernelOptions};
 use muster_sand::reads::{Read, read_packed, write_packed};
+use muster_session::FileError;
 
 use super::filter::file_stamp;
 use super::ordered::{Block, BlockSource, OrderedOutput, run_blocks};

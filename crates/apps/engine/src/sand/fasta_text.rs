@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, BufReader, Read};
 
 use flate2::bufread::MultiGzDecoder;
-use muster_describe::arguments::plain_reader;
+use muster_plan::arguments::plain_reader;
 
 /// Returns a reader of the decoded text.
 pub fn plain_fasta(mut input: Box<dyn BufRead>) -> io::Result<Box<dyn BufRead>> {

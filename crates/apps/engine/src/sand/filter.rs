@@ -7,11 +7,11 @@ use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_frontend::FileError;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_sand::filter::{KmerSettings, candidates, write_candidates};
 use muster_sand::reads::{Read, read_all, read_packed, write_packed};
+use muster_session::FileError;
 
 use super::ordered::{Block, BlockSource, OrderedOutput, run_blocks};
 use super::{open, reads_error};

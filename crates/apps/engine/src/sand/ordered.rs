@@ -8,9 +8,9 @@ use std::fs::{self, File};
 use std::io::{Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
-use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::escape::escape_control;
+use muster_session::FileError;
 
 use crate::jobs::{BlockEvent, Blocks, Compute, JobEnd, WorkflowJob};
 use crate::{Place, Reporter};

@@ -8,9 +8,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use muster_describe::arguments::plain_text;
-use muster_frontend::FileError;
+use muster_plan::arguments::plain_text;
 use muster_proto::os_text;
+use muster_session::FileError;
 use muster_workflow::wavefront::WavefrontBlock;
 
 use crate::jobs::ChildProcesses;

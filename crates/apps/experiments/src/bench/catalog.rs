@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use muster_frontend::scratch::{Cleanup, command_scratch};
-use muster_local::embedded::EmbeddedCatalog;
+use muster_embedded::embedded::EmbeddedCatalog;
 use muster_node::runtime::runtime;
 use muster_proto::catalog::{
     CatalogCommand, Filter, Freshness, Key, KeyKind, Pattern, Project, Value,
 };
 use muster_proto::diagnostic::CommandError;
 use muster_proto::{Epoch, Peer, Role, Span};
+use muster_session::scratch::{Cleanup, command_scratch};
 use muster_transport::catalog::CatalogClient;
 use muster_transport::clock::Clock;
 use muster_transport::tasks::Tasks;

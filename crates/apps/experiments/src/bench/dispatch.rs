@@ -12,13 +12,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::{env, io, thread};
 
 use clap::Args;
-use muster_frontend::scratch::{Cleanup, command_scratch};
-use muster_frontend::{Client, FileError, MasterUse, OutcomeWatch};
-use muster_local::embedded::{EmbeddedFederation, FederationPlan};
+use muster_embedded::embedded::{EmbeddedFederation, FederationPlan};
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::{Argv, Command, Policy, TaskBody, Template};
 use muster_proto::{Resources, TaskId};
+use muster_session::scratch::{Cleanup, command_scratch};
+use muster_session::{Client, FileError, MasterUse, OutcomeWatch};
 use muster_transport::clock::Clock;
 use serde::Serialize;
 

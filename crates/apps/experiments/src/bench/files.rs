@@ -9,9 +9,9 @@ use std::process::Command;
 use std::{fs, io};
 
 use clap::Args;
-use muster_frontend::FileError;
-use muster_frontend::scratch::{Cleanup, command_scratch};
 use muster_proto::diagnostic::CommandError;
+use muster_session::FileError;
+use muster_session::scratch::{Cleanup, command_scratch};
 use serde::Serialize;
 
 use super::median;

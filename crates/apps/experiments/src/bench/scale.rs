@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use clap::Args;
-use muster_frontend::scratch::{Cleanup, command_scratch};
 use muster_node::runtime::runtime;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_report::amounts;
 use muster_report::table::Table;
+use muster_session::scratch::{Cleanup, command_scratch};
 use muster_sim::scenario::Costs;
 use serde::Serialize;
 

@@ -12,12 +12,12 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_frontend::FileError;
-use muster_frontend::scratch::{Cleanup, command_scratch};
 use muster_node::runtime::SystemError;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::text::quantity::parse_bytes;
+use muster_session::FileError;
+use muster_session::scratch::{Cleanup, command_scratch};
 use muster_transfer::netbench::{self, BenchError, Measurement, NetworkConditions};
 use serde::Serialize;
 

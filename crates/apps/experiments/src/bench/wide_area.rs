@@ -9,12 +9,12 @@ use std::path::Path;
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
-use muster_frontend::FileError;
-use muster_frontend::scratch::{Cleanup, command_scratch};
 use muster_node::runtime::{SystemError, runtime};
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_report::text_table::{Align, TextTable};
+use muster_session::FileError;
+use muster_session::scratch::{Cleanup, command_scratch};
 use muster_sim::validation::HostParameters;
 use muster_sim::validation::wide_area::{WideAreaLink, WorkShape, predict_seconds};
 use serde::Serialize;

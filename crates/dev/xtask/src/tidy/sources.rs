@@ -261,7 +261,10 @@ mod tests {
 
     #[test]
     fn long_files_and_mod_rs_are_reported() {
-        assert_eq!(findings_for("crates/runtime/node/src/a.rs", &"fn\n".repeat(LINES_MAX)), [""; 0]);
+        assert_eq!(
+            findings_for("crates/runtime/node/src/a.rs", &"fn\n".repeat(LINES_MAX)),
+            [""; 0]
+        );
         assert_eq!(
             findings_for("crates/runtime/node/src/a.rs", &"fn\n".repeat(LINES_MAX + 1)),
             [
@@ -270,7 +273,9 @@ mod tests {
         );
         assert_eq!(
             findings_for("crates/runtime/node/src/a/mod.rs", "fn a() {}\n"),
-            ["crates/runtime/node/src/a/mod.rs: rename it to the name of its folder, beside the folder."]
+            [
+                "crates/runtime/node/src/a/mod.rs: rename it to the name of its folder, beside the folder."
+            ]
         );
     }
 
@@ -297,8 +302,10 @@ mod tests {
     #[test]
     fn io_in_a_pure_crate_is_reported() {
         for (word, advice) in IO_NAMES {
-            let found =
-                findings_for("crates/logic/sched/src/queue.rs", &format!("//! Queues.\nuse {word};\n"));
+            let found = findings_for(
+                "crates/logic/sched/src/queue.rs",
+                &format!("//! Queues.\nuse {word};\n"),
+            );
             assert_eq!(
                 found,
                 [format!(
@@ -311,7 +318,10 @@ mod tests {
     #[test]
     fn io_is_allowed_in_drivers_and_tests() {
         assert_eq!(findings_for("crates/runtime/store/src/disk.rs", "use std::fs;\n"), [""; 0]);
-        assert_eq!(findings_for("crates/logic/sched/src/queue/tests.rs", "use std::fs;\n"), [""; 0]);
+        assert_eq!(
+            findings_for("crates/logic/sched/src/queue/tests.rs", "use std::fs;\n"),
+            [""; 0]
+        );
         assert_eq!(findings_for("crates/logic/sched/tests/scripts.rs", "use std::fs;\n"), [""; 0]);
         let inline = "#[cfg(test)]\nmod tests {\n    use std::fs;\n}\n";
         assert_eq!(findings_for("crates/logic/sched/src/queue.rs", inline), [""; 0]);

@@ -3,7 +3,7 @@
 
 use clap::{Args, Command};
 use muster_client::Task;
-use muster_describe::task_options::OptionValue;
+use muster_plan::task_options::OptionValue;
 
 use crate::args::{AfterArgs, TaskArgs};
 

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use clap::Args;
-use muster_frontend::user_credentials;
 use muster_proto::catalog::{
     Filter, Freshness, KeyKind, Member, MembershipChange, NamedItem, NodeId, Pattern, Value,
 };
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_report::text_table::Align::Left;
 use muster_report::text_table::TextTable;
+use muster_session::user_credentials;
 use muster_transport::catalog::{CatalogClient, CatalogError};
 use serde_json::{Value as Json, json};
 use tokio::time::sleep;

@@ -8,13 +8,13 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_frontend::FileError;
 use muster_proto::Span;
 use muster_proto::catalog::{
     CatalogCommand, Filter, Freshness, Key, KeyKind, Pattern, Precondition, Value,
 };
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::text::quantity::counted;
+use muster_session::FileError;
 use muster_transport::catalog::CatalogClient;
 use serde::{Deserialize, Serialize};
 

@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use clap::Args;
-use muster_frontend::connect::joined;
-use muster_frontend::queue::catalog_addresses;
-use muster_history::dirs;
 use muster_node::daemon::{self, CatalogOptions};
 use muster_proto::diagnostic::CommandError;
+use muster_session::connect::joined;
+use muster_session::queue::catalog_addresses;
+use muster_study::dirs;
 
 use crate::args::DaemonArgs;
 use crate::args::values::parse_name;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use clap::Args;
-use muster_frontend::user_credentials;
 use muster_proto::catalog::{Member, ReplicaStatus};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::text_table::Align::{Left, Right};
 use muster_report::text_table::TextTable;
+use muster_session::user_credentials;
 use muster_transport::catalog::CatalogClient;
 use serde_json::{Value as Json, json};
 

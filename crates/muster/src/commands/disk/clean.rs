@@ -7,8 +7,8 @@ use std::time::Duration;
 use std::{io, thread};
 
 use muster_executor::remove_expired;
-use muster_frontend::scratch::remove_abandoned;
 use muster_node::daemon::{STORE_DIR, clean_stopped_foreman};
+use muster_session::scratch::remove_abandoned;
 use muster_store::content::CLEAN_REQUEST_FILE;
 use muster_store::{DirLock, FileError, LockError, remove_tree};
 

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 
 use muster_deploy::defaults::KEPT_SANDBOXES;
 use muster_deploy::task_protection::batch_job_state_dir;
-use muster_history::dirs;
 use muster_node::daemon::{OWNER_LINK, STORE_DIR, STORES_DIR};
 use muster_node::host;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::peer::Role;
+use muster_study::dirs;
 use muster_transport::identity::Credentials;
 use serde::Serialize;
 

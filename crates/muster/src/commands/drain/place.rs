@@ -10,14 +10,14 @@ use clap::Args;
 use muster_deploy::cluster::reserves::warn_of_unreachable_sites;
 use muster_deploy::foreman_dir::foreman_dir;
 use muster_deploy::pool_link::connect;
-use muster_frontend::connect::joined;
-use muster_frontend::{Client, FileError};
-use muster_history::dirs;
 use muster_node::site_rules::drains;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::reason::NoteKind;
 use muster_proto::wire::{DrainChange, DrainWindow, Drains};
 use muster_proto::{MasterId, Role};
+use muster_session::connect::joined;
+use muster_session::{Client, FileError};
+use muster_study::dirs;
 use muster_transport::clock::wall_ms;
 
 use crate::args::MasterAddressArgs;

@@ -5,9 +5,9 @@ use std::io::{self, IsTerminal as _};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 
-use muster_frontend::FileError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
+use muster_session::FileError;
 use muster_transport::runtime::{BlockingTask, spawn_blocking};
 use rustix::fs::{CWD, FileType, Mode, OFlags, mkfifoat};
 
@@ -87,8 +87,7 @@ impl StreamPaths {
         if io::stdin().is_terminal() {
             return Ok(no_streams);
         }
-        let shared_dir =
-            shared_dir.map(|shared_dir| muster_history::paths::local_path(&shared_dir));
+        let shared_dir = shared_dir.map(|shared_dir| muster_study::paths::local_path(&shared_dir));
         let path = shared_dir.as_deref().unwrap_or(scratch).join("stdin");
         let copied = File::create(&path).and_then(|mut file| io::copy(&mut io::stdin(), &mut file));
         let bytes = copied.map_err(|source| FileError::new(&path, source))?;

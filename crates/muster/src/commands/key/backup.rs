@@ -8,11 +8,11 @@ use std::path::PathBuf;
 use clap::Args;
 use muster_deploy::replace_host::Deployment;
 use muster_deploy::replace_keys::{check_replaceable, set_aside};
-use muster_describe::arguments::decode_text;
-use muster_frontend::FileError;
-use muster_history::dirs;
+use muster_plan::arguments::decode_text;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::quantity::counted;
+use muster_session::FileError;
+use muster_study::dirs;
 use muster_transport::identity::{BackupSummary, IdentityError, restore_backup};
 
 use crate::args::KeysArgs;

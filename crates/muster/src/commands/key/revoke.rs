@@ -4,8 +4,6 @@ use std::net::SocketAddr;
 
 use clap::Args;
 use muster_deploy::key_spread::{KeyDistribution, location_at};
-use muster_frontend::connect::find_master::CONNECT_TIMEOUT;
-use muster_frontend::{Client, to_ranges};
 use muster_proto::TaskId;
 use muster_proto::certificates::person_of;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -14,6 +12,8 @@ use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::task_set::{TaskRange, TaskSet};
 use muster_proto::text::quantity::counted;
 use muster_report::escape::escape_control;
+use muster_session::connect::find_master::CONNECT_TIMEOUT;
+use muster_session::{Client, to_ranges};
 use muster_transport::identity::{IdentityError, JoinedMember};
 
 use super::KEY_DIGITS;

@@ -6,9 +6,9 @@ use std::{fs, io};
 
 use clap::Args;
 use muster_engine::makeflow::{default_log, read_workflow};
-use muster_frontend::FileError;
-use muster_history::paths::local_path;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_session::FileError;
+use muster_study::paths::local_path;
 use muster_workflow::makeflow::view::Shape;
 
 use super::options::LanguageArgs;

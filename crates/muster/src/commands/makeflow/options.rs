@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use muster_describe::arguments::Shell;
 use muster_engine::Unsupported;
 use muster_engine::makeflow::{CleanWhat, Language, MakeflowOptions, default_log};
+use muster_plan::arguments::Shell;
 use muster_proto::text::shell::quote_line;
 use muster_workflow::makeflow::Collection;
 

@@ -78,7 +78,7 @@ pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
         .to_vec();
     start_command
         .extend(args.state_dir.iter().flat_map(|_| ["--state-dir".to_owned(), dir.clone()]));
-    let replicas = muster_frontend::queue::catalog_addresses(None);
+    let replicas = muster_session::queue::catalog_addresses(None);
     if !replicas.is_empty() {
         start_command.extend(["--catalog".to_owned(), replicas.join(",")]);
     }

@@ -2,11 +2,11 @@
 
 use clap::Args;
 use muster_deploy::cluster::primary;
-use muster_history::dirs;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::wire::copies::{CopyRequest, Reply};
 use muster_proto::{Digest, Role};
 use muster_report::escape::escape_control;
+use muster_study::dirs;
 use muster_transport::identity::{Authority, JoinedMember};
 use muster_transport::keys::Keys;
 

@@ -7,8 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation};
-use muster_frontend::user_credentials;
 use muster_node::copy_request::send_request;
 use muster_proto::Role;
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Member, NamedItem, Pattern, Value};
@@ -19,6 +17,8 @@ use muster_proto::text::quantity::counted;
 use muster_proto::wire::copies::{CopyRequest, Reply};
 use muster_proto::wire::{CloseCode, PoolSummary, StandbyState, StatusReply};
 use muster_report::escape::escape_control;
+use muster_session::connect::find_master::{CONNECT_TIMEOUT, MasterLocation};
+use muster_session::user_credentials;
 use muster_transport::catalog::CatalogClient;
 use muster_transport::identity::Credentials;
 

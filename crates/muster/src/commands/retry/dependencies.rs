@@ -5,22 +5,22 @@
 //! predecessors and the dependents are linked to the tasks that stand for them now. The master
 //! would otherwise wait for an earlier try, or run an abandoned command again.
 
-use muster_frontend::Client;
-use muster_frontend::run::retry::{EndedTask, NewNumbers, Predecessors, Records};
-use muster_frontend::studies::load_standings;
-use muster_history::records::recorded_tasks::RecordedTasks;
-use muster_history::study::History;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::task::DependencyKind;
 use muster_proto::task_set::{TaskRange, TaskSet};
 use muster_proto::wire::KnownState;
+use muster_session::Client;
+use muster_session::run::retry::{EndedTask, NewNumbers, Predecessors, Records};
+use muster_session::studies::load_standings;
+use muster_study::records::recorded_tasks::RecordedTasks;
+use muster_study::study::History;
 
 use super::selection::{Chosen, RetrySelection, print_task_note};
 
 /// What a retry has to know about the predecessors and the dependents of its tasks. See the fields
-/// of [`Retry`](muster_frontend::run::retry::Retry).
+/// of [`Retry`](muster_session::run::retry::Retry).
 #[derive(Debug, Default)]
 pub struct Dependencies {
     /// The tasks that were selected only because they depend on a selected task.

@@ -6,17 +6,17 @@
 
 use std::io;
 
-use muster_describe::ensemble::{EnsembleSpec, MapSpec};
-use muster_describe::in_place::MarkerLifetime;
-use muster_frontend::FileError;
-use muster_frontend::run::RunPlan;
-use muster_frontend::run::retry::{Reading, RetryCommand};
-use muster_history::dependency::TaskDependency;
-use muster_history::paths::local_path;
-use muster_history::records::remembered_submits::{RememberedSubmit, SubmitContext};
-use muster_history::records::run_record::RunStart;
+use muster_plan::ensemble::{EnsembleSpec, MapSpec};
+use muster_plan::in_place::MarkerLifetime;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
+use muster_session::FileError;
+use muster_session::run::RunPlan;
+use muster_session::run::retry::{Reading, RetryCommand};
+use muster_study::dependency::TaskDependency;
+use muster_study::paths::local_path;
+use muster_study::records::remembered_submits::{RememberedSubmit, SubmitContext};
+use muster_study::records::run_record::RunStart;
 
 use crate::args::failure_limit::HaltCondition;
 use crate::args::{MasterAddressArgs, SubmitArgs, TaskHosts};

@@ -6,18 +6,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_frontend::Client;
-use muster_frontend::run::UnfinishedRun;
-use muster_frontend::run::retry::{EndedTask, Records};
-use muster_frontend::studies::load_standings;
-use muster_history::records::recorded_tasks::RecordedTasks;
-use muster_history::study::{History, Replacement, Row, Standings, Study};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::task_set::TaskSet;
 use muster_proto::text::escape::escape_control;
 use muster_proto::wire::KnownState;
 use muster_proto::{Role, TaskId};
+use muster_session::Client;
+use muster_session::run::UnfinishedRun;
+use muster_session::run::retry::{EndedTask, Records};
+use muster_session::studies::load_standings;
+use muster_study::records::recorded_tasks::RecordedTasks;
+use muster_study::study::{History, Replacement, Row, Standings, Study};
 
 use crate::task_list::TaskFilter;
 

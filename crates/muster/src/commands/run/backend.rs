@@ -1,20 +1,20 @@
 //! Starts or connects to the federation that executes a `muster run`.
 
-use muster_describe::ensemble::Ensemble;
-use muster_describe::task_options::{InheritedVariables, select_variables};
-use muster_frontend::places::ResultPlaces;
-use muster_frontend::run::RunPlan;
-use muster_frontend::run::left_results::DIRECT_DIR;
-use muster_frontend::scratch::Scratch;
-use muster_frontend::{Client, MasterUse};
-use muster_history::paths::local_path;
-use muster_local::embedded::{EmbeddedFederation, FederationPlan};
+use muster_embedded::embedded::{EmbeddedFederation, FederationPlan};
 use muster_node::host::{Pinning, is_in_batch_job};
+use muster_plan::ensemble::Ensemble;
+use muster_plan::task_options::{InheritedVariables, select_variables};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::nodes::WAYS_TO_SPAN_NODES;
 use muster_proto::task::Template;
 use muster_proto::text::script::nested_words;
 use muster_report::amounts::counted;
+use muster_session::places::ResultPlaces;
+use muster_session::run::RunPlan;
+use muster_session::run::left_results::DIRECT_DIR;
+use muster_session::scratch::Scratch;
+use muster_session::{Client, MasterUse};
+use muster_study::paths::local_path;
 
 use super::RunArgs;
 use super::all_nodes::{NodeWorkers, NodesError};

@@ -13,14 +13,14 @@ use std::io::{self, BufRead, BufReader, Read as _, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use muster_describe::arguments::plain_text;
-use muster_describe::ensemble::{Ensemble, EnsembleTask};
-use muster_frontend::FileError;
-use muster_frontend::run::{DeliveredTask, LoggedEnds};
-use muster_history::dirs;
+use muster_plan::arguments::plain_text;
+use muster_plan::ensemble::{Ensemble, EnsembleTask};
 use muster_proto::earlier_work::Resumed;
 use muster_proto::os_text;
 use muster_proto::outcome::{Failure, OutcomeKind};
+use muster_session::FileError;
+use muster_session::run::{DeliveredTask, LoggedEnds};
+use muster_study::dirs;
 use muster_transport::clock::wall_ms;
 
 use crate::output::shell_quote;
@@ -314,7 +314,7 @@ const HEADER: &str = "Seq\tHost\tStarttime\tJobRuntime\tSend\tReceive\tExitval\t
 
 #[cfg(test)]
 mod tests {
-    use muster_describe::ensemble::EnsembleSpec;
+    use muster_plan::ensemble::EnsembleSpec;
 
     use super::*;
 

@@ -1,10 +1,10 @@
 //! Chooses the number and size of the workers that a local `muster run` starts.
 
-use muster_describe::ensemble::Ensemble;
-use muster_history::signer::random_key;
-use muster_local::embedded::FederationPlan;
-use muster_local::own_workers::{OwnWorkers, check_own_workers};
+use muster_embedded::embedded::FederationPlan;
+use muster_embedded::own_workers::{OwnWorkers, check_own_workers};
+use muster_plan::ensemble::Ensemble;
 use muster_proto::diagnostic::CommandError;
+use muster_study::signer::random_key;
 
 use super::RunArgs;
 use crate::error::SystemError;

@@ -7,12 +7,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use muster_describe::arguments::PlaceholderText;
-use muster_describe::ensemble::Ensemble;
-use muster_frontend::receive::download::TaskStreams;
-use muster_frontend::{FileError, StreamContents};
-use muster_history::paths::local_path;
+use muster_plan::arguments::PlaceholderText;
+use muster_plan::ensemble::Ensemble;
+use muster_session::receive::download::TaskStreams;
+use muster_session::{FileError, StreamContents};
 use muster_store::publish::{self, Durability};
+use muster_study::paths::local_path;
 
 /// Writes the `--results` files.
 #[derive(Debug)]

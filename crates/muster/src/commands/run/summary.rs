@@ -1,10 +1,10 @@
 //! Prints the summary at the end of a `muster run`, and how to continue an interrupted run.
 
-use muster_frontend::run::{ResumeNotes, count_older_results};
-use muster_history::records::run_record::RunStart;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::earlier_work::Resumed;
 use muster_proto::text::quantity::counted;
+use muster_session::run::{ResumeNotes, count_older_results};
+use muster_study::records::run_record::RunStart;
 
 use super::{Completion, RunArgs};
 use crate::output::{RunPrinter, shell_quote};

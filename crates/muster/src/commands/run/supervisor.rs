@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
-use muster_frontend::receive::obstacles::{find_blocked, watch_problems};
-use muster_frontend::run::{Run, RunEvent, RunObserver, RunPlan};
-use muster_frontend::{Client, ClientError, MasterUse};
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::ExplainSubject;
 use muster_report::escape::escape_control;
+use muster_session::receive::obstacles::{find_blocked, watch_problems};
+use muster_session::run::{Run, RunEvent, RunObserver, RunPlan};
+use muster_session::{Client, ClientError, MasterUse};
 use muster_store::Durability;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 

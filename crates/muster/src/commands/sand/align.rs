@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use clap::{Args, Parser, ValueEnum};
 use muster_engine::sand::align::{AlignOptions, align_list, run};
 use muster_engine::{Unsupported, find_program};
-use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_sand::kernel::{Format, KernelOptions, Kind};
+use muster_session::FileError;
 
 use crate::args::PlaceArgs;
 use crate::output::{TerminalReporter, print};

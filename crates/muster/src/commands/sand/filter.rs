@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use muster_engine::sand::filter::{FilterOptions, KmerOptions, compare_files, run};
-use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_session::FileError;
 
 use crate::args::{DebugArgs, PlaceArgs};
 use crate::output::{TerminalReporter, print};

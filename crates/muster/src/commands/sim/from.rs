@@ -6,8 +6,8 @@ use std::path::Path;
 
 use clap::Args;
 use muster_experiments::SimError;
-use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_session::FileError;
 use muster_sim::replay::{LoggedRun, RunScenario, WorkerChoice};
 
 use crate::args::EventSource;

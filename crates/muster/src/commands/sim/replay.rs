@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use muster_experiments::{Repeats, SimError, Simulation, simulate_all};
-use muster_history::dirs;
 use muster_master::MasterEvent;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::machine::Record;
@@ -21,6 +20,7 @@ use muster_sim::replay::{JournaledRun, LoggedRun, NotReplayable, WorkerChoice};
 use muster_sim::scenario::{Override, Scenario, sweep};
 use muster_sim_report::recorded_run::{RunStatistics, policy_table};
 use muster_store::journal;
+use muster_study::dirs;
 use serde_json::json;
 
 use super::from::{read_log, scenario_of};

@@ -4,8 +4,8 @@ use std::fs::{self, File, OpenOptions};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_frontend::FileError;
 use muster_report::charts::Figure;
+use muster_session::FileError;
 
 /// Where to write a report. Files with the same names are overwritten, and other files are kept.
 #[derive(Args, Clone, Debug, Default)]

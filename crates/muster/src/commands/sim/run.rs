@@ -6,8 +6,8 @@ use clap::Args;
 use muster_experiments::{
     Repeats, ScenarioSource, SimError, Simulation, simulate_all, simulate_scenario,
 };
-use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_session::FileError;
 use muster_sim::run::RunReport;
 use muster_sim::scenario::sweep;
 use muster_sim_report::simulation::{self, Comparison, Side, Sweep, SweepTasks};

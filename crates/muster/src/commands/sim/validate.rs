@@ -16,15 +16,15 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser};
+use muster_embedded::embedded::site_name;
 use muster_experiments::many_workers::ManyWorkers;
 use muster_experiments::role_costs::measure_slow_master;
 use muster_experiments::{
     SimError, calibrate, real_run, simulate_scenario, site_run, workload_files,
 };
-use muster_frontend::FileError;
-use muster_frontend::scratch::{Cleanup, Scratch, command_scratch};
-use muster_local::embedded::site_name;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_session::FileError;
+use muster_session::scratch::{Cleanup, Scratch, command_scratch};
 use muster_sim::replay::WorkerChoice;
 use muster_sim::scenario::{ParsedJob, Scenario};
 use muster_sim::validation::limit_cases::{LimitCase, MANY_WORKERS, real_tasks};

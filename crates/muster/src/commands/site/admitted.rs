@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use muster_history::dirs;
 use muster_node::daemon::{ForemanRules, read_spool};
 use muster_proto::certificates::PEOPLE;
 use muster_proto::served_people::OWNER;
 use muster_proto::text::escape::escape_control;
 use muster_proto::usage::{Budget, UsageTable};
 use muster_report::amounts::number;
+use muster_study::dirs;
 use muster_transport::identity::Authority;
 
 /// Describes which known projects and people `rules` admit, and how much of each budget is used.
@@ -19,7 +19,7 @@ pub(super) fn describe(dir: &Path, rules: &ForemanRules) -> String {
     let foreman_state = read_spool(dir).unwrap_or_default();
     let mut projects =
         BTreeSet::from_iter(foreman_state.projects.values().map(|project| project.name.clone()));
-    projects.extend(muster_frontend::connect::find_master::projects_here().unwrap_or_default());
+    projects.extend(muster_session::connect::find_master::projects_here().unwrap_or_default());
     let mut people = BTreeSet::from([OWNER.to_owned()]);
     people.extend(invited_people().unwrap_or_default());
     // Add everyone whose tasks have run here. Entries with a pool record batch jobs, not tasks.

@@ -23,11 +23,11 @@ use muster_deploy::remote_site::ssh::Ssh;
 use muster_deploy::remote_site::{SiteError, SiteRecord};
 use muster_deploy::step::Step;
 use muster_deploy::{private_file, tunnel};
-use muster_frontend::connect::find_master::projects_here;
-use muster_frontend::connect::joined;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::copies::CopyRequest;
+use muster_session::connect::find_master::projects_here;
+use muster_session::connect::joined;
 use muster_transport::identity::Authority;
 
 use crate::args::values::{parse_host, parse_name};

@@ -3,7 +3,6 @@
 //! Keep the parts that scripts parse: the lines `tasks`, `total` and `failed`, the words `in sync`,
 //! and the number before ` attempts`, which must appear only once.
 
-use muster_frontend::connect::status_json;
 use muster_proto::outcome::Failure;
 use muster_proto::reason::Sentence;
 use muster_proto::text::explanation_text::describe_named_loss;
@@ -15,6 +14,7 @@ use muster_report::live::{LiveProject, describe_phases, tables};
 use muster_report::outcome::describe_group;
 use muster_report::text_table::Align::{Left, Right};
 use muster_report::text_table::TextTable;
+use muster_session::connect::status_json;
 
 /// Selects the optional parts of the status text.
 #[derive(Clone, Copy, Debug, Default)]

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use muster_describe::arguments::{decode_text, read_text};
+use muster_plan::arguments::{decode_text, read_text};
 use muster_workflow::makeflow::jx::{self, Decimals, External, Variables};
 use serde_json::Value;
 

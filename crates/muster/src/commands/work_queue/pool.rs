@@ -12,9 +12,6 @@ use std::time::Duration;
 
 use muster_deploy::pool_link::{ClientLink, connect};
 use muster_engine::OPTIONS_RESOURCE;
-use muster_frontend::FileError;
-use muster_frontend::scratch::{Cleanup, Scratch};
-use muster_history::dirs;
 use muster_node::pools::{
     PoolDir, PoolParent, keep_pools, pool_variables, program_sha256, serve_program,
 };
@@ -24,6 +21,9 @@ use muster_pool::{BatchSystem, Definition, Desired, ProgramUrl};
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::text::shell::quote;
+use muster_session::FileError;
+use muster_session::scratch::{Cleanup, Scratch};
+use muster_study::dirs;
 use muster_transport::catalog::addresses::{advertised_addresses, wildcard_address};
 use muster_transport::clock::wall_ms;
 use muster_transport::runtime::limits::spawn_thread;

@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use clap::Args;
-use muster_frontend::connect::find_master::{MasterLocation, projects_here};
-use muster_frontend::connect::status_json;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::peer::Role;
 use muster_proto::wire::{LinkStatus, StatusReply};
 use muster_report::escape::escape_control;
 use muster_report::text_table::Align::{Left, Right};
 use muster_report::text_table::TextTable;
+use muster_session::connect::find_master::{MasterLocation, projects_here};
+use muster_session::connect::status_json;
 use serde_json::{Value, json};
 
 use super::{ManagerArgs, exit_with_usage};
@@ -77,14 +77,14 @@ pub fn status(args: &WorkQueueStatusArgs) -> Result<ExitCode, CommandError> {
 /// Returns the manager that the options select, or else all managers known to this host.
 fn locations(args: &WorkQueueStatusArgs) -> Result<Vec<MasterLocation>, CommandError> {
     let catalog =
-        args.catalog.clone().map(|list| muster_frontend::queue::catalog_addresses(Some(list)));
+        args.catalog.clone().map(|list| muster_session::queue::catalog_addresses(Some(list)));
     let location = args.manager.location(catalog)?;
     if location.address.is_some() || location.project.is_some() {
         return Ok(vec![location]);
     }
     let location_for = |project| MasterLocation { project: Some(project), ..location.clone() };
     let mut projects = projects_here()?;
-    projects.extend(muster_frontend::connect::joined::projects(location.keys.as_deref()));
+    projects.extend(muster_session::connect::joined::projects(location.keys.as_deref()));
     projects.sort();
     projects.dedup();
     Ok(projects.into_iter().map(location_for).collect())

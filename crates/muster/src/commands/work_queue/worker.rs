@@ -10,10 +10,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use clap::{Args, Parser};
-use muster_frontend::FileError;
 use muster_node::daemon::DaemonError;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_session::FileError;
 
 use super::{ManagerArgs, exit_with_parent, exit_with_usage};
 use crate::args::values::{parse_name, parse_span};

@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use muster_frontend::{Client, ClientOptions, DownloadTarget, Relocation, ShareDir};
 use muster_proto::machine::FetchResult;
 use muster_proto::rng::Rng;
 use muster_proto::task::FileRef;
 use muster_proto::wire::CloseCode;
 use muster_proto::wire::bulk::BulkRequest;
 use muster_proto::{RelPath, Role};
+use muster_session::{Client, ClientOptions, DownloadTarget, Relocation, ShareDir};
 use muster_transfer::carrier::Streams;
 use muster_transfer::netbench::{NetworkConditions, UdpProxy};
 use muster_transfer::{RefusalReason, TransferError, stream};

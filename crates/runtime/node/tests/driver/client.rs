@@ -6,9 +6,6 @@
 use std::fs;
 use std::time::Duration;
 
-use muster_frontend::{
-    Client, ClientError, ClientOptions, DownloadTarget, OutcomeStream, ShareDir,
-};
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::task::{Argv, Command, FileRef, Policy, TaskBody, Template};
@@ -17,6 +14,7 @@ use muster_proto::wire::{
     SubmitRefusal, Submitted,
 };
 use muster_proto::{LinkId, RelPath, Resources, Role, TaskId};
+use muster_session::{Client, ClientError, ClientOptions, DownloadTarget, OutcomeStream, ShareDir};
 use muster_transport::endpoint::DialError;
 
 use super::toy::{Node, NodeOptions, World, digest_of, free_address, pattern, store_bytes};
@@ -240,7 +238,7 @@ fn target(master: &Node, n: usize, bytes: &[u8]) -> DownloadTarget {
 fn client_options(world: &World, node: &Node) -> ClientOptions {
     ClientOptions {
         durability: muster_store::Durability::Synced,
-        relocation: muster_frontend::Relocation::None,
+        relocation: muster_session::Relocation::None,
         role: Role::Master,
         project: None,
         address: node.address.expect("the node has an address"),

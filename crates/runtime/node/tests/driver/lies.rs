@@ -9,10 +9,10 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use muster_frontend::{Client, ClientError, ClientOptions, ShareDir};
 use muster_proto::machine::{FetchResult, Input, Output, Urgency};
 use muster_proto::wire::bulk::{ABSENT, BulkRequest, Groups};
 use muster_proto::{Digest, LinkId, Role};
+use muster_session::{Client, ClientError, ClientOptions, ShareDir};
 use muster_store::ContentStore;
 use muster_testkit::{ProtectedTree, assert_listed};
 use muster_transport::endpoint::{Link, LinkKind};
@@ -341,7 +341,7 @@ async fn a_file_that_changed_after_it_was_hashed_is_not_sent() {
     let mut master = world.master();
     let client = Client::connect(ClientOptions {
         durability: muster_store::Durability::Synced,
-        relocation: muster_frontend::Relocation::None,
+        relocation: muster_session::Relocation::None,
         role: Role::Master,
         project: None,
         address: master.address.expect("the master has an address"),

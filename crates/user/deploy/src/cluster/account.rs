@@ -1,11 +1,11 @@
 //! Determines which daemons this Unix account may run. An account receives one or more roles, such
 //! as foreman or master, by joining a federation.
 
-use muster_frontend::connect::{joined, site_keys};
-use muster_history::dirs;
 use muster_proto::certificates::derived_lifetime_ms;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::{Peer, Role};
+use muster_session::connect::{joined, site_keys};
+use muster_study::dirs;
 
 use crate::defaults::standby_name;
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_frontend::connect::find_master::MasterLocation;
-use muster_frontend::connect::{find_master, joined};
-use muster_frontend::user_credentials;
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
+use muster_session::connect::find_master::MasterLocation;
+use muster_session::connect::{find_master, joined};
+use muster_session::user_credentials;
 use muster_transport::catalog::CatalogClient;
 
 /// Returns the catalog replicas given on the command line, or else the replicas saved for this

@@ -9,13 +9,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use muster_frontend::connect::find_master::state_dir_here;
-use muster_frontend::connect::{joined, site_keys};
-use muster_history::dirs;
 use muster_node::daemon::CATALOG_PORT;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
+use muster_session::connect::find_master::state_dir_here;
+use muster_session::connect::{joined, site_keys};
 use muster_store::{DirLock, LockError, LockHolder};
+use muster_study::dirs;
 use muster_transport::catalog::addresses::wildcard_address;
 use muster_transport::identity::Credentials;
 use rustix::process::{Pid, Signal, kill_process};

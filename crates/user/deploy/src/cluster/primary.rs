@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation, find_on_this_host};
 use muster_node::copy_request::{CopyRequestError, send_request};
 use muster_node::runtime::runtime;
 use muster_proto::Span;
@@ -11,6 +10,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::reason::NoteKind;
 use muster_proto::wire::copies::{CopyRefusal, CopyRequest, Reply};
 use muster_proto::wire::{CloseCode, StandbyState, StatusReply};
+use muster_session::connect::find_master::{CONNECT_TIMEOUT, MasterLocation, find_on_this_host};
 use tokio::time::{sleep, timeout};
 
 use super::ClusterError;
@@ -19,7 +19,7 @@ use crate::waiting::wait_for;
 
 /// Returns the same master location that the option `--project NAME` would select.
 pub fn of_project(name: &str) -> MasterLocation {
-    let catalog = muster_frontend::queue::catalog_addresses(None);
+    let catalog = muster_session::queue::catalog_addresses(None);
     MasterLocation {
         project: Some(name.to_owned()),
         catalog: (!catalog.is_empty() && !is_here(name)).then_some(catalog),

@@ -4,11 +4,11 @@
 
 use std::io;
 
-use muster_describe::arguments::read_text;
-use muster_frontend::FileError;
 use muster_node::site_rules::{RulesFile, rules_path};
+use muster_plan::arguments::read_text;
 use muster_pool::{BatchSystem, Definition};
 use muster_proto::diagnostic::CommandError;
+use muster_session::FileError;
 
 use crate::foreman_dir::NoSite;
 use crate::pool_site::Site;

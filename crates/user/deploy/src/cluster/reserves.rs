@@ -4,8 +4,6 @@
 
 use std::fs;
 
-use muster_frontend::FileError;
-use muster_frontend::connect::stopped_master::StoppedMaster;
 use muster_node::daemon::{SiteState, read_spool};
 use muster_node::runtime::runtime;
 use muster_node::site_rules::{StopOrder, rules_path};
@@ -13,6 +11,8 @@ use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::reason::NoteKind;
 use muster_proto::wire::{ReserveState, StatusReply};
+use muster_session::FileError;
+use muster_session::connect::stopped_master::StoppedMaster;
 
 use super::daemon::Daemon;
 use super::primary;
@@ -31,7 +31,7 @@ pub fn set_default_rule(site: &Site) -> Result<Vec<Step>, FileError> {
     }
     // Prepend the rule, because a line appended to the file could end up inside a TOML table.
     let rules = format!("reserve_hours = {DEFAULT_HOURS}\n{rules}");
-    muster_history::dirs::create_private(&site.state_dir)
+    muster_study::dirs::create_private(&site.state_dir)
         .and_then(|()| fs::write(&path, rules))
         .map_err(|source| FileError::new(&path, source))?;
     Ok(vec![Step::ReserveSet { hours: DEFAULT_HOURS, rules: path.display().to_string() }])

@@ -6,11 +6,11 @@
 use std::fs;
 use std::net::SocketAddr;
 
-use muster_history::dirs;
 use muster_node::host::is_in_batch_job;
 use muster_node::pools::PoolDir;
 use muster_pool::{BatchSystem, Definition};
 use muster_proto::diagnostic::CommandError;
+use muster_study::dirs;
 
 use super::batch_system::{self, PoolChoice};
 use super::daemon::{Daemon, with_listen_option};

@@ -1,7 +1,7 @@
 //! Validates `--resource NAME=N`, which declares a counted resource, such as software licences, for
 //! a worker, a pool or a project.
 
-use muster_describe::task_options::values::check_counted;
+use muster_plan::task_options::values::check_counted;
 use muster_proto::counted::Counted;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 

@@ -5,12 +5,12 @@ use std::path::Path;
 use std::{env, fs};
 
 use clap::Args;
-use muster_describe::arguments::read_text;
-use muster_frontend::FileError;
 use muster_node::pools::run_command;
+use muster_plan::arguments::read_text;
 use muster_pool::systems::{CommandInput, CommandLine, KubernetesSettings};
 use muster_pool::{BatchSystem, Definition, ProgramUrl};
 use muster_proto::diagnostic::CommandError;
+use muster_session::FileError;
 use serde_json::Value;
 
 use crate::pool_site::PoolError;

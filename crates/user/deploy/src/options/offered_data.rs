@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_describe::task_options::values::parse_name;
 use muster_node::storage::{DataLocation, DataOffer, Remote, check_remotes};
+use muster_plan::task_options::values::parse_name;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 
 use crate::notice::{Notice, notify};

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap::Args;
-use muster_describe::task_options::values::parse_name;
+use muster_plan::task_options::values::parse_name;
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::served_people::OWNER;

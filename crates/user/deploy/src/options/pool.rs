@@ -4,14 +4,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_describe::task_options::values::{parse_name, parse_resource};
-use muster_frontend::FileError;
 use muster_node::pools::{pool_variables, run_command};
+use muster_plan::task_options::values::{parse_name, parse_resource};
 use muster_pool::{BatchSystem, Definition};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::nodes::NODES_MAX;
 use muster_proto::text::quantity::{parse_cores, parse_memory, parse_span};
 use muster_proto::{Resources, Span};
+use muster_session::FileError;
 use muster_transport::clock::wall_ms;
 
 use crate::notice::{Notice, notify};
@@ -173,7 +173,7 @@ impl PoolOptions {
             environment: pool_variables(&defaults.system),
             job_dir: self.job_dir()?,
             scratch: self.scratch.clone().or_else(|| {
-                muster_history::dirs::scratch_from_env()?.into_os_string().into_string().ok()
+                muster_study::dirs::scratch_from_env()?.into_os_string().into_string().ok()
             }),
             parent: self.address.clone(),
             protection: self.protection.to_options(),

@@ -9,11 +9,11 @@ use std::process::Command;
 use std::{env, fs, io};
 
 use clap::{Args, ValueEnum};
-use muster_frontend::FileError;
-use muster_frontend::connect::{joined, site_keys};
-use muster_history::dirs;
 use muster_node::daemon::DaemonError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_session::FileError;
+use muster_session::connect::{joined, site_keys};
+use muster_study::dirs;
 use muster_transport::identity::{IdentityError, Token};
 use muster_transport::keys::confirm_role;
 use serde::Serialize;

@@ -9,9 +9,9 @@ use std::io::{self, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use muster_history::dirs;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::shell::quote_line;
+use muster_study::dirs;
 
 use super::protocol;
 use crate::notice::{Notice, notify};

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_frontend::connect::find_master::MasterLocation;
-use muster_frontend::user_credentials;
 use muster_node::runtime::runtime;
 use muster_proto::catalog::{Member, MembershipChange};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::wire::copies::{CopyRequest, Reply};
 use muster_proto::{Digest, Peer, Role, Span};
+use muster_session::connect::find_master::MasterLocation;
+use muster_session::user_credentials;
 use muster_transport::catalog::CatalogClient;
 use muster_transport::identity::Authority;
 

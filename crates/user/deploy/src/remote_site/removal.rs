@@ -10,9 +10,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use std::{fs, thread};
 
-use muster_frontend::FileError;
-use muster_frontend::connect::site_keys;
-use muster_history::dirs;
 use muster_node::daemon::{SiteState, read_spool};
 use muster_node::pools::PoolDir;
 use muster_node::runtime::runtime;
@@ -22,6 +19,9 @@ use muster_proto::reason::NoteKind;
 use muster_proto::text::quantity::counted;
 use muster_proto::wire::StatusReply;
 use muster_proto::{Role, Span};
+use muster_session::FileError;
+use muster_session::connect::site_keys;
+use muster_study::dirs;
 use muster_transport::catalog::addresses::same_host_address;
 use muster_transport::clock::Clock;
 

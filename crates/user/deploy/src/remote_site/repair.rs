@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use muster_frontend::connect::find_master::MasterLocation;
-use muster_frontend::connect::{joined, site_keys};
-use muster_frontend::user_credentials;
 use muster_node::site_rules::StopOrder;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::reason::NoteKind;
+use muster_session::connect::find_master::MasterLocation;
+use muster_session::connect::{joined, site_keys};
+use muster_session::user_credentials;
 use muster_transport::catalog::addresses::is_loopback;
 use muster_transport::clock::Clock;
 use muster_transport::runtime::limits::spawn_thread;

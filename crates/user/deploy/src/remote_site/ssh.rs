@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{fmt, fs, io};
 
-use muster_history::dirs;
 use muster_node::daemon::DaemonError;
 use muster_pool::ssh::SshLine;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::text::shell::quote_line;
+use muster_study::dirs;
 
 use crate::private_file;
 use crate::services::environment::Variables;

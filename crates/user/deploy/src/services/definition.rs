@@ -10,14 +10,14 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, fs, thread};
 
-use muster_frontend::FileError;
-use muster_frontend::connect::site_keys;
-use muster_frontend::connect::site_keys::SiteKeys;
-use muster_history::dirs;
 use muster_node::daemon::DaemonError;
 use muster_node::daemon::service_dir::{self, DEFINITION_FILE as FILE};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_session::FileError;
+use muster_session::connect::site_keys;
+use muster_session::connect::site_keys::SiteKeys;
 use muster_store::{DirLock, LockError, LockHolder};
+use muster_study::dirs;
 use serde::{Deserialize, Serialize};
 
 use super::environment::{self, ProcessSettings, Variables};
@@ -329,7 +329,7 @@ impl ServiceDefinition {
             command.env_clear().envs(environment::unstored_variables());
         }
         command.args(&self.words).envs(&self.environment).current_dir(&self.directory);
-        command.env(muster_history::startup_variables::SERVICE_MARK, "1");
+        command.env(muster_study::startup_variables::SERVICE_MARK, "1");
         // Unset a `TMPDIR` that no longer exists. Some hosts create one per login and remove it at
         // reboot.
         if self.environment.get("TMPDIR").is_some_and(|dir| !self.directory.join(dir).is_dir()) {

@@ -3,9 +3,9 @@
 
 use std::net::SocketAddr;
 
-use muster_frontend::connect::joined;
-use muster_history::dirs;
 use muster_proto::diagnostic::CommandError;
+use muster_session::connect::joined;
+use muster_study::dirs;
 use muster_transport::catalog::addresses::{is_own_address, same_host_address};
 use muster_transport::keys::KnownReplicas;
 

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::{env, fs};
 
-use muster_frontend::FileError;
-use muster_history::dirs::DirError;
 use muster_proto::diagnostic::CommandError;
+use muster_session::FileError;
+use muster_study::dirs::DirError;
 
 use super::definition::{ServiceDefinition, this_host};
 

@@ -17,11 +17,11 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use clap::{Args, ValueEnum};
-use muster_frontend::FileError;
-use muster_frontend::connect::find_master::MasterLocation;
 use muster_node::daemon::{DaemonError, service_dir};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_control;
+use muster_session::FileError;
+use muster_session::connect::find_master::MasterLocation;
 use muster_transport::clock::{Clock, wall_ms};
 use muster_transport::runtime::limits::spawn_thread;
 use rustix::process::{Pid, Signal, kill_process_group};

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use muster_frontend::connect::find_master::{MasterLocation, find_on_this_host, projects_here};
-use muster_frontend::connect::joined;
-use muster_frontend::user_credentials;
+use muster_session::connect::find_master::{MasterLocation, find_on_this_host, projects_here};
+use muster_session::connect::joined;
+use muster_session::user_credentials;
 use muster_transport::catalog::addresses::same_host_address;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::KnownReplicas;

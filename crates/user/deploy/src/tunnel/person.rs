@@ -11,11 +11,11 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{env, io};
 
-use muster_frontend::FileError;
-use muster_frontend::connect::joined;
 use muster_node::daemon::DaemonError;
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
+use muster_session::FileError;
+use muster_session::connect::joined;
 use muster_transport::keys::JoinedHost;
 use muster_transport::route;
 use muster_transport::route::{RouteLogin, RouteRequest, RouteSettings, SshRoute};

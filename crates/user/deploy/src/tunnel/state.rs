@@ -3,7 +3,7 @@
 //! Muster must never get an account locked, or flood a phone with the pushes of a second factor. So
 //! the next attempt depends on how far the last login got; see [`LoginFailure`].
 
-use muster_frontend::FileError;
+use muster_session::FileError;
 use serde::{Deserialize, Serialize};
 
 use crate::private_file;

@@ -3,18 +3,18 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use muster_frontend::connect::joined;
-use muster_frontend::queue::{CallError, QueueParts, check_project, queues_dir, resolve};
-use muster_frontend::scratch::{Cleanup, Scratch};
-use muster_frontend::{MasterUse, ShareDir};
-use muster_history::dirs;
 use muster_node::daemon::{
     DaemonOptions, Discovery, MasterOptions, MasterStart, ReservePolicy, SiteGrace,
 };
 use muster_proto::counted::Counted;
 use muster_proto::limits::OUTPUT_CACHE_BYTES;
 use muster_proto::wire::QueueSize;
+use muster_session::connect::joined;
+use muster_session::queue::{CallError, QueueParts, check_project, queues_dir, resolve};
+use muster_session::scratch::{Cleanup, Scratch};
+use muster_session::{MasterUse, ShareDir};
 use muster_store::{Durability, FileError, HostShare};
+use muster_study::dirs;
 
 use super::sites_dir;
 use crate::embedded::home_share_dir;
@@ -114,7 +114,7 @@ impl MasterSettings {
             durability: self.durability(),
             address,
             project: None,
-            relocation: muster_frontend::Relocation::None,
+            relocation: muster_session::Relocation::None,
             reconnect_timeout: None,
             submission_log,
             share_dir,

@@ -10,8 +10,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use muster_describe::ensemble::directory_files::attributes_of;
-use muster_describe::library::{InputSource, NewInput};
+use muster_plan::ensemble::directory_files::attributes_of;
+use muster_plan::library::{InputSource, NewInput};
 use muster_proto::task::InputKind;
 
 /// Caches for the inputs of recently submitted tasks.

@@ -5,8 +5,8 @@
 
 use std::path::PathBuf;
 
-use muster_history::dirs;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
+use muster_study::dirs;
 use muster_transport::identity::{Authority, SECRET_BYTES};
 
 /// The password is empty.

@@ -6,10 +6,10 @@
 use std::ffi::CStr;
 use std::io;
 
-use muster_frontend::queue::{CallError, EndedTask, TaskError};
 use muster_proto::outcome::OWN_OUTPUT;
 use muster_proto::outcome::{Failure, Resource};
 use muster_proto::wire::JobEndCause;
+use muster_session::queue::{CallError, EndedTask, TaskError};
 
 use super::Amounts;
 use super::task_spec::{INPUT_FAILED_MARKER, MIB};

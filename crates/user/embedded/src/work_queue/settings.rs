@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use muster_describe::library::{cores_milli, default_template, parse_command};
-use muster_frontend::queue::CallError;
+use muster_plan::library::{cores_milli, default_template, parse_command};
 use muster_proto::allocation::AllocationMode;
 use muster_proto::task::{Algorithm, Command, Policy, Template};
 use muster_proto::{Resources, Span};
+use muster_session::queue::CallError;
 
 use super::TaskSpec;
 use super::limitations::parameter_limitation;

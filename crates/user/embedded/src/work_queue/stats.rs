@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use muster_frontend::connect::status_json::worker_count;
-use muster_frontend::queue::{CallError, QueueRequest};
 use muster_proto::wire::StatusReply;
+use muster_session::connect::status_json::worker_count;
+use muster_session::queue::{CallError, QueueRequest};
 use muster_transport::clock::wall_ms;
 use serde_json::{Map, Value, json};
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_frontend::queue::{CallError, QueueRequest};
 use muster_proto::Role;
+use muster_session::queue::{CallError, QueueRequest};
 use serde_json::{Value, json};
 
 use super::task_table::{Entry, Stage};

@@ -6,11 +6,9 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{self, Path, PathBuf};
 
-use muster_describe::library::{
-    InputSource, NewInput, NewOutput, NewTask, plain_words, shell_words,
-};
-use muster_frontend::queue::CallError;
+use muster_plan::library::{InputSource, NewInput, NewOutput, NewTask, plain_words, shell_words};
 use muster_proto::task::{InputKind, OutputNeed, ReturnWhen};
+use muster_session::queue::CallError;
 use muster_store::FileError;
 
 use super::Amounts;

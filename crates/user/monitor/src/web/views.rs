@@ -9,7 +9,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_frontend::connect::find_master::MasterLocation;
 use muster_proto::TaskId;
 use muster_proto::limits::TASK_NUMBER_MAX;
 use muster_proto::task_set::TaskSet;
@@ -19,6 +18,7 @@ use muster_report::live::metrics::{MetricsFormat, metrics_with_catalog};
 use muster_report::live::pages::{self, TaskListFilter, WorkerListFilter, query_value};
 use muster_report::live::site_state::Severity;
 use muster_report::markup::{Markup, all};
+use muster_session::connect::find_master::MasterLocation;
 use tokio::task::{AbortHandle, spawn_local};
 
 use crate::project_follower::UPDATE_INTERVAL;

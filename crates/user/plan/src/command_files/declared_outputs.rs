@@ -5,8 +5,8 @@
 
 use std::collections::{HashMap, HashSet};
 
-use muster_history::paths::{normalize, with_directories};
 use muster_store::glob::{PathPattern, is_pattern};
+use muster_study::paths::{normalize, with_directories};
 
 /// Names and patterns of outputs.
 #[derive(Debug, Default)]

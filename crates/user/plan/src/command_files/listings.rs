@@ -8,9 +8,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use muster_history::paths::local_path;
 use muster_proto::os_text;
 use muster_store::glob::{PathPattern, is_pattern};
+use muster_study::paths::local_path;
 
 /// Cached directory listings. Paths are relative to a base directory, and encoded with [`os_text`].
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use std::fs::Metadata;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use muster_history::paths::local_path;
+use muster_study::paths::local_path;
 
 use super::missing_names::MissingNames;
 

@@ -5,9 +5,9 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
-use muster_history::dirs;
 use muster_store::archive::ArchiveWriter;
 use muster_store::sparse::{HOLE_BYTES_MIN, SparseWriter};
+use muster_study::dirs;
 use tempfile::{NamedTempFile, TempDir};
 
 use super::directory_files::{ArchiveEntry, attributes_of};

@@ -7,13 +7,13 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use muster_history::records::updates::RunUpdate;
-use muster_history::signer::Signer;
 use muster_proto::submit::{OutputDir, SubmitKey};
 use muster_proto::tagged;
 use muster_proto::task::{
     Command, FailureLimit, InputFile, InputKind, OutputFile, TaskBody, TaskChanges, Template,
 };
+use muster_study::records::updates::RunUpdate;
+use muster_study::signer::Signer;
 
 use super::Ensemble;
 use crate::arguments::{PlaceholderText, Row};
@@ -99,7 +99,7 @@ impl Ensemble {
 
     /// Returns a digest of the command without its arguments.
     pub fn command_digest(&self) -> u64 {
-        muster_history::digest::short_digest(&self.command)
+        muster_study::digest::short_digest(&self.command)
     }
 
     pub(super) fn output_dir_of(&self, row: &Row, sandbox_row: &Row) -> Option<Arc<OutputDir>> {

@@ -9,9 +9,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use muster_history::paths::{local_path, normalize};
 use muster_proto::task::{Dependency, FileRef, InputFile, InputKind};
 use muster_store::glob::PathPattern;
+use muster_study::paths::{local_path, normalize};
 
 use super::directory_files::list_current_dir;
 use super::generated_files::parse_piece;

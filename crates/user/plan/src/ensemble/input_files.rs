@@ -6,11 +6,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_history::dirs;
 use muster_proto::task::{FileAttributes, FileRef, InputKind};
 use muster_proto::{Digest, SourceUrl};
 use muster_store::glob::ExcludedPaths;
 use muster_store::{DiskHashCache, Stamp};
+use muster_study::dirs;
 
 use super::EnsembleError;
 use super::directory_files::{ArchiveEntry, LocalFile, attributes_of, list_directory};
@@ -28,7 +28,7 @@ pub struct InputFiles {
     hash_cache: DiskHashCache,
     /// Digests that were just computed to find out which inputs changed since an earlier run. They
     /// are reused here to avoid hashing the files twice.
-    pub just_hashed: muster_history::fingerprint::HashedFiles,
+    pub just_hashed: muster_study::fingerprint::HashedFiles,
     /// Cache of the files that this or an earlier batch has added.
     added_files: BTreeMap<PathBuf, HashedFile>,
     /// Cache of packed directories, so that each is read once however many tasks name it.

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use muster_history::dependency::TaskDependency;
 use muster_proto::RelPath;
 use muster_proto::task::{Dependency, DependencyKind, InputFile};
 use muster_proto::task_set::TaskSet;
+use muster_study::dependency::TaskDependency;
 
 use super::sandbox_files::SandboxFiles;
 use super::{Ensemble, EnsembleError, InputFiles};

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use muster_history::records::run_record::StoredMap;
-use muster_history::sent_files::SentFiles;
 use muster_proto::task::{Dependency, InPlace};
+use muster_study::records::run_record::StoredMap;
+use muster_study::sent_files::SentFiles;
 use serde::{Deserialize, Serialize};
 
 use super::{Ensemble, EnsembleError, EnsembleSpec, RowOption};

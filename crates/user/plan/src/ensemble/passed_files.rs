@@ -12,10 +12,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::env;
 use std::path::{Path, PathBuf};
 
-use muster_history::dependency::TaskDependency;
-use muster_history::paths::{local_path, normalize, with_directories};
-use muster_history::records::deliveries::Deliveries;
-use muster_history::records::recorded_tasks::{RecordedTasks, TaskInRun};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::limits::PREDECESSORS_MAX;
 use muster_proto::numbering::Numbering;
@@ -23,6 +19,10 @@ use muster_proto::task::{Dependency, DependencyKind};
 use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
 use muster_proto::{RelPath, TaskId, os_text};
 use muster_store::glob::{PathPattern, is_pattern};
+use muster_study::dependency::TaskDependency;
+use muster_study::paths::{local_path, normalize, with_directories};
+use muster_study::records::deliveries::Deliveries;
+use muster_study::records::recorded_tasks::{RecordedTasks, TaskInRun};
 
 use super::step_overlays::StepGraph;
 use super::{Ensemble, EnsembleError};

@@ -3,7 +3,7 @@
 
 use std::sync::PoisonError;
 
-use muster_history::sent_files::SentFiles;
+use muster_study::sent_files::SentFiles;
 
 use super::{Ensemble, escape_pattern};
 use crate::arguments::{CommandPattern, Row};

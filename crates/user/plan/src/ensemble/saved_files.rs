@@ -10,11 +10,11 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
-use muster_history::digest::truncate_digest;
-use muster_history::dirs;
-use muster_history::records::deliveries::{Deliveries, Delivery};
 use muster_proto::RelPath;
 use muster_proto::diagnostic::CommandError;
+use muster_study::digest::truncate_digest;
+use muster_study::dirs;
+use muster_study::records::deliveries::{Deliveries, Delivery};
 
 use super::sandbox_files::SandboxFiles;
 use super::{Ensemble, EnsembleError, InputFiles};

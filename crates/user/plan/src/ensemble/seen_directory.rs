@@ -8,17 +8,17 @@ use std::fs::{self, Metadata};
 use std::path::Path;
 use std::sync::Arc;
 
-use muster_history::fingerprint::{self, Listing, join};
-use muster_history::paths::{local_path, normalize, text_of};
-use muster_history::records::run_index::RunIndex;
-use muster_history::records::run_record::{EarlierSteps, RunEntry, RunStart};
-use muster_history::records::snapshots;
-use muster_history::records::submitted_tasks::RunPart;
-use muster_history::{dirs, sent_files::SentFiles};
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::task::OutputLocation;
 use muster_store::FileError;
 use muster_store::glob::{ExcludedPaths, is_tool_directory};
+use muster_study::fingerprint::{self, Listing, join};
+use muster_study::paths::{local_path, normalize, text_of};
+use muster_study::records::run_index::RunIndex;
+use muster_study::records::run_record::{EarlierSteps, RunEntry, RunStart};
+use muster_study::records::snapshots;
+use muster_study::records::submitted_tasks::RunPart;
+use muster_study::{dirs, sent_files::SentFiles};
 use rustix::fs::Access;
 
 use super::directory_files::stays_inside;

@@ -1,8 +1,8 @@
 //! The description of an ensemble. It comes from command-line options or from a library client.
 
-use muster_history::records::submitted_tasks::OutputPatterns;
 use muster_proto::task::Template;
 use muster_store::glob::is_pattern;
+use muster_study::records::submitted_tasks::OutputPatterns;
 
 use super::RowOption;
 use crate::arguments::TableOptions;

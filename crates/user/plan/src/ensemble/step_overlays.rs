@@ -10,10 +10,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use muster_history::fingerprint::join;
-use muster_history::paths::{local_path, normalize};
-use muster_history::records::recorded_tasks::{RecordedTasks, TaskInRun};
-use muster_history::records::run_record::EarlierSteps;
 use muster_proto::limits::PREDECESSORS_MAX;
 use muster_proto::numbering::Numbering;
 use muster_proto::task::{Dependency, DependencyKind, Overlay, WHOLE_DIRECTORY};
@@ -21,6 +17,10 @@ use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
 use muster_proto::{HERE, RelPath, TaskId};
 use muster_store::FileError;
 use muster_store::glob::{PathPattern, is_pattern};
+use muster_study::fingerprint::join;
+use muster_study::paths::{local_path, normalize};
+use muster_study::records::recorded_tasks::{RecordedTasks, TaskInRun};
+use muster_study::records::run_record::EarlierSteps;
 
 use super::passed_files::relative_prefix;
 use super::{Ensemble, EnsembleError};

@@ -7,10 +7,10 @@ use std::collections::HashMap;
 use std::env;
 use std::path::PathBuf;
 
-use muster_history::digest::short_digest;
-use muster_history::paths::local_path;
 use muster_proto::os_text;
 use muster_proto::task::OutputLocation;
+use muster_study::digest::short_digest;
+use muster_study::paths::local_path;
 
 use super::{Ensemble, EnsembleSpec, escape_pattern};
 use crate::arguments::{PlaceholderText, Row};

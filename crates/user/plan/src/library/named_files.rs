@@ -1,9 +1,9 @@
 //! Finds the files that the command of a library's single task names.
 
-use muster_history::paths::{local_path, normalize};
-use muster_history::sent_files::SentFiles;
 use muster_proto::task::Dependency;
 use muster_store::glob::ExcludedPaths;
+use muster_study::paths::{local_path, normalize};
+use muster_study::sent_files::SentFiles;
 
 use super::{InputSource, InvalidTask, NewInput, NewTask};
 use crate::arguments::{ArgumentSources, CommandPattern};

@@ -4,10 +4,10 @@ use std::cell::RefCell;
 use std::env;
 use std::ffi::{CStr, c_char};
 
-use muster_history::startup_variables;
 use muster_proto::os_text;
 use muster_proto::task::ExportedVariables;
 use muster_proto::text::secrets::is_secret;
+use muster_study::startup_variables;
 
 /// Returns this process's variables, except secrets.
 ///

@@ -18,12 +18,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use muster_history::dirs;
-use muster_history::running_runs::{RunningRun, running_runs};
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::peer::is_name;
 use muster_proto::text::quantity::counted;
+use muster_study::dirs;
+use muster_study::running_runs::{RunningRun, running_runs};
 use muster_transport::catalog;
 use muster_transport::catalog::{CatalogError, addresses};
 use muster_transport::host::host_name;

@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use muster_history::dirs;
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Pattern};
 use muster_proto::certificates::derived_lifetime_ms;
 use muster_proto::wire::{CloseCode, Frame};
 use muster_proto::{Peer, Role};
+use muster_study::dirs;
 use muster_transport::catalog;
 use muster_transport::catalog::{CatalogError, addresses};
 use muster_transport::certificates::peer_at;

@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_history::file_time::{FileTime, change_time};
-use muster_history::records::deliveries::ResultSource;
-use muster_history::records::recorded_tasks::TaskInRun;
 use muster_proto::TaskId;
+use muster_study::file_time::{FileTime, change_time};
+use muster_study::records::deliveries::ResultSource;
+use muster_study::records::recorded_tasks::TaskInRun;
 use rustix::fs::Stat;
 
 /// A task, and the state of the user's files when it was submitted.

@@ -13,9 +13,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use muster_history::records::deliveries::{Delivery, ResultSource};
 use muster_proto::TaskId;
 use muster_proto::task_set::TaskRange;
+use muster_study::records::deliveries::{Delivery, ResultSource};
 
 use super::RenameReason;
 use super::origin::TaskOrigin;

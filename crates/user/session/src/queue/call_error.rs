@@ -2,10 +2,10 @@
 
 use std::io;
 
-use muster_describe::library::InvalidTask;
-use muster_describe::task_options::InvalidOption;
-use muster_history::dirs::DirError;
+use muster_plan::library::InvalidTask;
+use muster_plan::task_options::InvalidOption;
 use muster_proto::diagnostic::CommandError;
+use muster_study::dirs::DirError;
 use muster_transport::identity::IdentityError;
 
 use super::QueueFailed;

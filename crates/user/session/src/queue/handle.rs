@@ -7,11 +7,11 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use muster_describe::library::{
+use muster_plan::library::{
     CheckedOptions, NewTask, TaskInputs, buffers, check_template, parse_command, parse_name,
     parse_outputs,
 };
-use muster_describe::task_options::{OptionValue, parse_update};
+use muster_plan::task_options::{OptionValue, parse_update};
 use muster_proto::TaskId;
 use muster_proto::limits::{PREDECESSORS_MAX, SANDBOX_FILES_MAX};
 use muster_proto::task::{TaskBody, Template};
@@ -25,7 +25,7 @@ use super::{
 };
 use crate::scratch::Scratch;
 use crate::{MasterUse, ShareDir, issue_user_credentials};
-use muster_describe::task_limits::check_limits;
+use muster_plan::task_limits::check_limits;
 
 /// A queue of tasks at a master. Any thread may use it. In a forked process its calls fail with
 /// [`CallError::Forked`].
@@ -163,7 +163,7 @@ impl QueueHandle {
         let mut template = Arc::clone(options.template());
         if !template.exported.is_absent() {
             // The caller may reuse its options after it has changed a variable.
-            let exported = muster_describe::task_options::exported_variables();
+            let exported = muster_plan::task_options::exported_variables();
             if template.exported != exported {
                 Arc::make_mut(&mut template).exported = exported;
             }

@@ -13,13 +13,13 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use muster_describe::task_options::identity_of;
-use muster_history::digest::hash_prefix;
+use muster_plan::task_options::identity_of;
 use muster_proto::submit::SubmitKey;
 use muster_proto::task::Template;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::KnownState;
 use muster_proto::{Capabilities, TaskId, tagged};
+use muster_study::digest::hash_prefix;
 
 use super::PendingTask;
 use crate::{Client, ClientError};

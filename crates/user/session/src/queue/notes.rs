@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use muster_describe::library::{CheckedOptions, NewTask};
+use muster_plan::library::{CheckedOptions, NewTask};
 use muster_proto::outcome::Outcome;
 use muster_proto::task::Command;
 use muster_proto::text::quantity::counted;

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use muster_describe::destinations::OutputDestination;
+use muster_plan::destinations::OutputDestination;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::OutcomeKind;

@@ -4,12 +4,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_describe::destinations::{OutputDestination, find_declared, split_file_name};
-use muster_history::dirs;
-use muster_history::paths::text_of;
-use muster_history::records::run_record::{PlannedTask, RunStart, TaskEntry};
+use muster_plan::destinations::{OutputDestination, find_declared, split_file_name};
 use muster_proto::outcome::{DropReason, Failure, Outcome, OutcomeKind, ResourceUsage, RunResult};
 use muster_proto::{AttemptNo, RelPath, Span};
+use muster_study::dirs;
+use muster_study::paths::text_of;
+use muster_study::records::run_record::{PlannedTask, RunStart, TaskEntry};
 
 use super::TaskError;
 use super::task_origin::StateAtSubmit;

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use muster_describe::library::{NewTask, parse_name};
-use muster_history::paths::{normalize, text_of};
+use muster_plan::library::{NewTask, parse_name};
 use muster_proto::TaskId;
 use muster_proto::task::{Dependency, DependencyKind, Overlay, WHOLE_DIRECTORY};
+use muster_study::paths::{normalize, text_of};
 
 use super::QueueState;
 

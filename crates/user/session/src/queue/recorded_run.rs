@@ -6,14 +6,14 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use muster_describe::ensemble::{Ensemble, EnsembleSpec};
-use muster_history::dirs;
-use muster_history::records::run_record::RunStart;
-use muster_history::signer::Signer;
+use muster_plan::ensemble::{Ensemble, EnsembleSpec};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::earlier_work::Resumed;
 use muster_proto::submit::OutputDir;
+use muster_study::dirs;
+use muster_study::records::run_record::RunStart;
+use muster_study::signer::Signer;
 use muster_transport::clock::wall_ms;
 use muster_transport::runtime::{join_blocking, spawn_blocking};
 

@@ -6,8 +6,8 @@ use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_history::dirs;
 use muster_proto::peer::is_name;
+use muster_study::dirs;
 
 use super::CallError;
 use super::handle::QueueParts;

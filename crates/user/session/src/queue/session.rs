@@ -14,11 +14,8 @@ use std::time::Duration;
 
 use crate::ClientOptions;
 use crate::connect::find_master::RECONNECT_TIMEOUT;
-use muster_describe::destinations::Destinations;
-use muster_describe::library::TaskInputs;
-use muster_history::dirs;
-use muster_history::records::recorded_tasks::RecordedTasks;
-use muster_history::signer::Signer;
+use muster_plan::destinations::Destinations;
+use muster_plan::library::TaskInputs;
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::limits::RANGES_MAX;
@@ -29,6 +26,9 @@ use muster_proto::task::Template;
 use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
 use muster_proto::wire::{ExplainSubject, KnownState, ReleaseKeys, TaskGroup, UpdateTasks};
 use muster_proto::{Digest, TaskId};
+use muster_study::dirs;
+use muster_study::records::recorded_tasks::RecordedTasks;
+use muster_study::signer::Signer;
 use muster_transport::identity::Credentials;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 

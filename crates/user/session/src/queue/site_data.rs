@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
-use muster_describe::library::{InputSource, NewTask};
-use muster_describe::site_storage::{find_site_input, parse_site_path};
-use muster_describe::task_options::{TaskOptions, parse_destinations};
+use muster_plan::library::{InputSource, NewTask};
+use muster_plan::site_storage::{find_site_input, parse_site_path};
+use muster_plan::task_options::{TaskOptions, parse_destinations};
 
 use super::call_error::CallError;
 use super::handle::QueueHandle;
 use super::state::{PendingTask, QueueRequest};
-use muster_describe::task_limits::check_limits;
+use muster_plan::task_limits::check_limits;
 
 /// Replaces each `SITE:NAME/PATH` input with a reference to its current contents.
 pub(super) fn find_inputs(queue: &QueueHandle, task: &mut NewTask) -> Result<(), CallError> {

@@ -18,8 +18,8 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use muster_describe::destinations::OutputDestination;
-use muster_describe::library::MapDirectory;
+use muster_plan::destinations::OutputDestination;
+use muster_plan::library::MapDirectory;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::numbering::TaskIdentity;
 use muster_proto::reason::{Explanation, Sentence};
@@ -116,7 +116,7 @@ pub struct PendingTask {
     pub at_submit: StateAtSubmit,
     /// Application data that is returned with the outcome, even to a restarted process.
     pub note: Option<String>,
-    /// See [`NewTask::key`](muster_describe::library::NewTask::key).
+    /// See [`NewTask::key`](muster_plan::library::NewTask::key).
     pub key: Option<String>,
 }
 

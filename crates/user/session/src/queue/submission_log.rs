@@ -10,7 +10,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use muster_describe::destinations::OutputDestination;
+use muster_plan::destinations::OutputDestination;
 use muster_proto::TaskId;
 use muster_proto::task_set::TaskSet;
 use muster_transport::clock::wall_ms;

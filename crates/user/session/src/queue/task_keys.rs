@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use muster_describe::ensemble::{compared_variables, is_session_variable};
-use muster_describe::task_options::identity_of;
+use muster_plan::ensemble::{compared_variables, is_session_variable};
+use muster_plan::task_options::identity_of;
 use muster_proto::submit::SubmitKey;
 use muster_proto::task::{Argv, Command, TaskBody, Template};
 use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
@@ -136,5 +136,5 @@ fn options_of(template: &Template) -> Template {
 fn digest<const N: usize>(value: &impl Serialize) -> [u8; N] {
     let mut bytes = Vec::new();
     tagged::append(value, &mut bytes);
-    muster_history::digest::hash_prefix(&bytes)
+    muster_study::digest::hash_prefix(&bytes)
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::places::UnplacedCause;
-use muster_describe::destinations::Destinations;
+use muster_plan::destinations::Destinations;
 use muster_proto::outcome::{
     CapturedStream, DropReason, Outcome, OutcomeKind, OutputModes, ReturnedFile, RunResult,
 };

@@ -10,8 +10,8 @@ mod unmatched_patterns;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_describe::ensemble::EnsembleTask;
-use muster_describe::syntax::{Syntax, format_list, printable};
+use muster_plan::ensemble::EnsembleTask;
+use muster_plan::syntax::{Syntax, format_list, printable};
 use muster_proto::outcome::RunResult;
 use muster_proto::task_set::{TaskSet, describe_tasks};
 use muster_proto::text::quantity::counted;

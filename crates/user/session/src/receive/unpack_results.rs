@@ -6,7 +6,7 @@ use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_describe::destinations::Destinations;
+use muster_plan::destinations::Destinations;
 use muster_proto::outcome::OutputModes;
 use muster_proto::task::{FileAttributes, FileRef, OutputLocation};
 use muster_proto::{Digest, RelPath, TaskId};

@@ -16,21 +16,21 @@ use std::fs::File;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::rc::Rc;
 
-use muster_describe::ensemble::{Ensemble, Fingerprinter};
-use muster_history::dependency::TaskDependency;
-use muster_history::digest::truncate_digest;
-use muster_history::earlier_runs::{EarlierRuns, Submitted, Write};
-use muster_history::file_time::{FileTime, is_after};
-use muster_history::fingerprint;
-use muster_history::fingerprint::{
-    FileSet, InputState, InputsByPath, Listing, MISSING, Touch, TouchedFile, UNCOMPARED,
-};
-use muster_history::paths::with_directories;
-use muster_history::records::run_record::{RunStart, TaskEntry};
+use muster_plan::ensemble::{Ensemble, Fingerprinter};
 use muster_proto::Digest;
 use muster_proto::earlier_work::EarlierTask;
 use muster_proto::task_set::TaskSet;
 use muster_proto::text::script::Redirection;
+use muster_study::dependency::TaskDependency;
+use muster_study::digest::truncate_digest;
+use muster_study::earlier_runs::{EarlierRuns, Submitted, Write};
+use muster_study::file_time::{FileTime, is_after};
+use muster_study::fingerprint;
+use muster_study::fingerprint::{
+    FileSet, InputState, InputsByPath, Listing, MISSING, Touch, TouchedFile, UNCOMPARED,
+};
+use muster_study::paths::with_directories;
+use muster_study::records::run_record::{RunStart, TaskEntry};
 
 use super::legacy::OldVersions;
 use super::{ResumeNotes, RunPlan};

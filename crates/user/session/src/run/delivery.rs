@@ -9,17 +9,17 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use muster_describe::ensemble::EnsembleTask;
-use muster_history::file_time::end_of_ms;
-use muster_history::paths::text_of;
-use muster_history::records::recorded_tasks::RecordedTasks;
-use muster_history::records::run_record::KeptOutputs;
-use muster_history::records::submitted_tasks::RunPlace;
+use muster_plan::ensemble::EnsembleTask;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::outcome::Outcome;
 use muster_proto::task_set::TaskSet;
+use muster_study::file_time::end_of_ms;
+use muster_study::paths::text_of;
+use muster_study::records::recorded_tasks::RecordedTasks;
+use muster_study::records::run_record::KeptOutputs;
+use muster_study::records::submitted_tasks::RunPlace;
 use muster_transport::runtime::{join_blocking, spawn_blocking};
 use tokio::sync::Mutex;
 

@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::path::PathBuf;
 
-use muster_history::records::recorded_tasks::RecordedTasks;
-use muster_history::records::run_record::{KeptOutputs, RecordWriter, RunEntry, TaskEntry};
-use muster_history::records::submitted_tasks::RunPart;
-use muster_history::stream_store::{STREAM_BYTES_MAX, StreamWriter};
 use muster_proto::outcome::OutcomeKind;
 use muster_proto::text::failure_text::describe_outcome;
 use muster_proto::text::shell::quote_line;
+use muster_study::records::recorded_tasks::RecordedTasks;
+use muster_study::records::run_record::{KeptOutputs, RecordWriter, RunEntry, TaskEntry};
+use muster_study::records::submitted_tasks::RunPart;
+use muster_study::stream_store::{STREAM_BYTES_MAX, StreamWriter};
 use muster_transport::clock::wall_ms;
 
 use super::DeliveredTask;

@@ -3,12 +3,12 @@
 
 use std::path::{Path, PathBuf};
 
-use muster_describe::ensemble::{Ensemble, EnsembleTask};
-use muster_history::records::submitted_tasks::SubmitDescription;
+use muster_plan::ensemble::{Ensemble, EnsembleTask};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::outcome::Outcome;
+use muster_study::records::submitted_tasks::SubmitDescription;
 
 use crate::places::{PlacedFile, RenamedResult, UnplacedResult};
 use crate::receive::download::TaskStreams;

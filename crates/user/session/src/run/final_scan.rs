@@ -11,16 +11,16 @@ use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use muster_history::file_time::{FileTime, is_after};
-use muster_history::fingerprint::{Listing, MISSING, UNCOMPARED};
-use muster_history::records::recorded_run::{Detail, RecordedRun};
-use muster_history::records::recorded_tasks::TaskInRun;
-use muster_history::records::run_record::{RecordWriter, RunEntry, RunStart};
-use muster_history::records::snapshots;
-use muster_history::records::snapshots::DirectoryChanges;
-use muster_history::records::submitted_tasks::RunPart;
-use muster_history::study::Study;
 use muster_proto::diagnostic::CommandError;
+use muster_study::file_time::{FileTime, is_after};
+use muster_study::fingerprint::{Listing, MISSING, UNCOMPARED};
+use muster_study::records::recorded_run::{Detail, RecordedRun};
+use muster_study::records::recorded_tasks::TaskInRun;
+use muster_study::records::run_record::{RecordWriter, RunEntry, RunStart};
+use muster_study::records::snapshots;
+use muster_study::records::snapshots::DirectoryChanges;
+use muster_study::records::submitted_tasks::RunPart;
+use muster_study::study::Study;
 
 use super::touched_files::{CLOCK_SKEW_MS, SharedFiles, TouchFinder};
 use crate::FileError;

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Component, PathBuf};
 
-use muster_describe::syntax::{Syntax, format_list};
-use muster_history::dirs;
-use muster_history::paths::local_path;
-use muster_history::study::Settlements;
+use muster_plan::syntax::{Syntax, format_list};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task_set::TaskSet;
 use muster_proto::text::quantity::counted;
+use muster_study::dirs;
+use muster_study::paths::local_path;
+use muster_study::study::Settlements;
 use muster_transport::clock::wall_ms;
 
 use super::UnnamedChanges;

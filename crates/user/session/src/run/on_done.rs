@@ -4,17 +4,17 @@
 
 use std::path::{Path, PathBuf};
 
-use muster_describe::in_place::{DirectoryMarker, MarkerLifetime};
-use muster_history::digest::short_digest;
-use muster_history::dirs;
-use muster_history::file_time::FileTime;
-use muster_history::records::run_record::{PlannedTask, RecordWriter, RunEntry};
-use muster_history::records::submitted_tasks::{RunPart, add_to_run};
+use muster_plan::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::task::{Argv, Command, Dependency, DependencyKind, InPlace, TaskBody, Template};
 use muster_proto::task_set::TaskRange;
 use muster_proto::text::shell::quote_line;
 use muster_proto::{Resources, TaskId, os_text};
+use muster_study::digest::short_digest;
+use muster_study::dirs;
+use muster_study::file_time::FileTime;
+use muster_study::records::run_record::{PlannedTask, RecordWriter, RunEntry};
+use muster_study::records::submitted_tasks::{RunPart, add_to_run};
 
 use super::RunPlan;
 use crate::{Client, FileError};

@@ -8,18 +8,18 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use muster_describe::destinations::{Destinations, OutputDestination};
-use muster_describe::ensemble::Ensemble;
-use muster_history::file_time::to_ms;
-use muster_history::paths::{local_path, text_of};
-use muster_history::records::recorded_tasks::{RecordedTasks, TaskInRun};
-use muster_history::records::submitted_tasks::RunPart;
-use muster_history::signer::{Signer, locate};
+use muster_plan::destinations::{Destinations, OutputDestination};
+use muster_plan::ensemble::Ensemble;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
 use muster_proto::task::WHOLE_DIRECTORY;
 use muster_proto::text::escape::escape_control;
 use muster_proto::{TaskId, os_text};
+use muster_study::file_time::to_ms;
+use muster_study::paths::{local_path, text_of};
+use muster_study::records::recorded_tasks::{RecordedTasks, TaskInRun};
+use muster_study::records::submitted_tasks::RunPart;
+use muster_study::signer::{Signer, locate};
 
 use super::submitter::Submitter;
 use crate::places::origin::TaskOrigin;

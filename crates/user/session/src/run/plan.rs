@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use muster_describe::arguments::PlaceholderText;
-use muster_describe::ensemble::{Ensemble, EnsembleSpec, TaskIdentities};
-use muster_history::records::last_submit::LastSubmit;
-use muster_history::records::run_record::RunStart;
-use muster_history::records::submitted_tasks::{RunPart, SubmitDescription};
+use muster_plan::arguments::PlaceholderText;
+use muster_plan::ensemble::{Ensemble, EnsembleSpec, TaskIdentities};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
+use muster_study::records::last_submit::LastSubmit;
+use muster_study::records::run_record::RunStart;
+use muster_study::records::submitted_tasks::{RunPart, SubmitDescription};
 
 use super::OnDoneTask;
 use super::adoption::Adoption;

@@ -11,18 +11,18 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::sync::Arc;
 
-use muster_describe::ensemble::TaskIdentities;
-use muster_history::dirs;
-use muster_history::earlier_runs::EarlierRuns;
-use muster_history::records::recorded_run::{Detail, EntryReader, RecordedRun};
-use muster_history::records::submitted_tasks::SubmittedTasks;
-use muster_history::study::{Row, Study, Try};
+use muster_plan::ensemble::TaskIdentities;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::earlier_work::Resumed;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::KnownState;
+use muster_study::dirs;
+use muster_study::earlier_runs::EarlierRuns;
+use muster_study::records::recorded_run::{Detail, EntryReader, RecordedRun};
+use muster_study::records::submitted_tasks::SubmittedTasks;
+use muster_study::study::{Row, Study, Try};
 use muster_transport::runtime::{join_blocking, spawn_blocking};
 
 use super::final_scan::read_scanned_study;

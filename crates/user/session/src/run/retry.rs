@@ -13,12 +13,6 @@ mod read_again;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_history::records::recorded_tasks::RecordedTasks;
-use muster_history::records::remembered_submits::RememberedSubmit;
-use muster_history::records::run_record::RunStart;
-use muster_history::records::submitted_tasks::{
-    RunPart, SubmitDescription, SubmitRecorder, add_to_run,
-};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
@@ -27,6 +21,12 @@ use muster_proto::task::Argv;
 use muster_proto::task_set::{TaskSet, describe_tasks};
 use muster_proto::text::escape::escape_control;
 use muster_proto::wire::OptionChanges;
+use muster_study::records::recorded_tasks::RecordedTasks;
+use muster_study::records::remembered_submits::RememberedSubmit;
+use muster_study::records::run_record::RunStart;
+use muster_study::records::submitted_tasks::{
+    RunPart, SubmitDescription, SubmitRecorder, add_to_run,
+};
 use muster_transport::runtime::Runtime;
 
 use super::{OnDoneTask, RunPlan, describe_stored_again, store_again};

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use futures_util::{StreamExt as _, stream};
-use muster_history::records::run_record::TaskEntry;
 use muster_proto::text::quantity::counted;
 use muster_proto::wire::{StorageCheck, WriteFailure};
+use muster_study::records::run_record::TaskEntry;
 
 use crate::{Client, ClientError};
 

@@ -6,21 +6,21 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use muster_describe::arguments::PlaceholderText;
-use muster_describe::ensemble::Ensemble;
-use muster_history::dirs;
-use muster_history::paths::local_path;
-use muster_history::records::last_submit::{LastSubmit, SubmitProgress};
-use muster_history::records::remembered_submits::RememberedSubmit;
-use muster_history::records::run_record::{RecordWriter, RunEntry};
-use muster_history::records::submitted_tasks::{
-    RunPart, SubmitDescription, SubmitRecorder, add_to_run,
-};
-use muster_history::records::updates::EncodedChanges;
-use muster_history::signer::{Signer, random_key};
+use muster_plan::arguments::PlaceholderText;
+use muster_plan::ensemble::Ensemble;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::TaskRange;
+use muster_study::dirs;
+use muster_study::paths::local_path;
+use muster_study::records::last_submit::{LastSubmit, SubmitProgress};
+use muster_study::records::remembered_submits::RememberedSubmit;
+use muster_study::records::run_record::{RecordWriter, RunEntry};
+use muster_study::records::submitted_tasks::{
+    RunPart, SubmitDescription, SubmitRecorder, add_to_run,
+};
+use muster_study::records::updates::EncodedChanges;
+use muster_study::signer::{Signer, random_key};
 use muster_transport::runtime::{join_blocking, spawn_blocking};
 use tokio::sync::{Mutex, mpsc, watch};
 

@@ -12,14 +12,14 @@ use std::collections::{BTreeSet, HashMap};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 
-use muster_describe::command_files::Listings;
-use muster_history::digest::short_digest;
-use muster_history::file_time::{FileTime, is_after};
-use muster_history::fingerprint;
-use muster_history::fingerprint::{FileSet, InputsByPath, MISSING, Touch, TouchedFile, UNCOMPARED};
-use muster_history::records::recorded_tasks::TaskInRun;
-use muster_history::records::run_record::TaskEntry;
+use muster_plan::command_files::Listings;
 use muster_store::glob::is_pattern;
+use muster_study::digest::short_digest;
+use muster_study::file_time::{FileTime, is_after};
+use muster_study::fingerprint;
+use muster_study::fingerprint::{FileSet, InputsByPath, MISSING, Touch, TouchedFile, UNCOMPARED};
+use muster_study::records::recorded_tasks::TaskInRun;
+use muster_study::records::run_record::TaskEntry;
 
 use crate::places::PlacedFile;
 

@@ -6,15 +6,15 @@
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use muster_describe::ensemble::MapSpec;
-use muster_history::dirs;
-use muster_history::records::recorded_run::{Detail, RecordedRun};
-use muster_history::records::run_record::RunStart;
-use muster_history::records::submitted_tasks::RunPart;
-use muster_history::study::{Row, Study};
+use muster_plan::ensemble::MapSpec;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::text::quantity::counted;
 use muster_proto::wire::KnownState;
+use muster_study::dirs;
+use muster_study::records::recorded_run::{Detail, RecordedRun};
+use muster_study::records::run_record::RunStart;
+use muster_study::records::submitted_tasks::RunPart;
+use muster_study::study::{Row, Study};
 
 use super::RunPlan;
 

@@ -12,16 +12,16 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use muster_describe::ensemble::Fingerprinter;
-use muster_history::dirs;
-use muster_history::earlier_runs::EarlierRuns;
-use muster_history::file_time::{FileTime, is_after};
-use muster_history::fingerprint::{FileSet, Listing, MISSING, UNCOMPARED};
-use muster_history::paths::with_directories;
-use muster_history::records::recorded_run::RecordedRun;
-use muster_history::records::snapshots;
-use muster_history::records::submitted_tasks::RunPart;
+use muster_plan::ensemble::Fingerprinter;
 use muster_proto::diagnostic::CommandError;
+use muster_study::dirs;
+use muster_study::earlier_runs::EarlierRuns;
+use muster_study::file_time::{FileTime, is_after};
+use muster_study::fingerprint::{FileSet, Listing, MISSING, UNCOMPARED};
+use muster_study::paths::with_directories;
+use muster_study::records::recorded_run::RecordedRun;
+use muster_study::records::snapshots;
+use muster_study::records::submitted_tasks::RunPart;
 
 use super::RunPlan;
 use crate::FileError;

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use muster_history::dirs;
-use muster_history::paths::text_of;
-use muster_history::records::run_record::KeptOutputs;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
 use muster_proto::task_set::TaskSet;
+use muster_study::dirs;
+use muster_study::paths::text_of;
+use muster_study::records::run_record::KeptOutputs;
 use muster_transport::clock::wall_ms;
 
 use super::KeptAt;

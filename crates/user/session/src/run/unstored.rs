@@ -7,10 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use muster_history::records::recorded_tasks::{RecordedTasks, TaskInRun};
-use muster_history::records::run_record::KeptOutputs;
-use muster_history::records::submitted_tasks::{RunPart, add_to_run};
-use muster_history::study::{History, Standings};
 use muster_proto::diagnostic::{CommandError, Diagnostic as _, ExitCode};
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind, ReturnedFile, RunResult};
 use muster_proto::task::{
@@ -20,6 +16,10 @@ use muster_proto::task::{
 use muster_proto::task_set::{TaskSet, describe_tasks};
 use muster_proto::wire::WriteFailure::{CacheFull, NoRoom, NotWritable, Storage};
 use muster_proto::{Resources, TaskId, tagged};
+use muster_study::records::recorded_tasks::{RecordedTasks, TaskInRun};
+use muster_study::records::run_record::KeptOutputs;
+use muster_study::records::submitted_tasks::{RunPart, add_to_run};
+use muster_study::study::{History, Standings};
 
 use crate::Client;
 use crate::studies::load_standings;

@@ -1,7 +1,7 @@
 //! Limits the number of submitted but unfinished tasks, so that the memory use of the client and
 //! the master does not grow with the size of the run.
 
-use muster_describe::ensemble::Ensemble;
+use muster_plan::ensemble::Ensemble;
 use muster_proto::wire::{QueueSize, StatusReply, SubmitRefusal};
 use tokio::sync::watch;
 

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeSet;
 
-use muster_history::dirs;
-use muster_history::records::last_submit::SubmitProgress;
-use muster_history::records::run_record::RunRecord;
-use muster_history::records::submitted_tasks::{RunPart, SubmittedTasks, add_to_run};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task_set::tasks_of;
+use muster_study::dirs;
+use muster_study::records::last_submit::SubmitProgress;
+use muster_study::records::run_record::RunRecord;
+use muster_study::records::submitted_tasks::{RunPart, SubmittedTasks, add_to_run};
 
 use crate::Client;
 

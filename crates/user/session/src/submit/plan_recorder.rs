@@ -7,20 +7,18 @@
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
-use muster_describe::arguments::PlaceholderText;
-use muster_describe::ensemble::{Ensemble, Fingerprinter, TaskIdentities};
-use muster_history::digest::short_digest;
-use muster_history::dirs;
-use muster_history::fingerprint::FileSet;
-use muster_history::records::recorded_run::{Detail, RecordedRun};
-use muster_history::records::run_record::{
-    PlannedTask, RecordWriter, RunEntry, RunRecord, RunStart,
-};
-use muster_history::records::snapshots;
-use muster_history::records::submitted_tasks::RunPart;
+use muster_plan::arguments::PlaceholderText;
+use muster_plan::ensemble::{Ensemble, Fingerprinter, TaskIdentities};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::OutputLocation;
 use muster_proto::text::shell::quote_line;
+use muster_study::digest::short_digest;
+use muster_study::dirs;
+use muster_study::fingerprint::FileSet;
+use muster_study::records::recorded_run::{Detail, RecordedRun};
+use muster_study::records::run_record::{PlannedTask, RecordWriter, RunEntry, RunRecord, RunStart};
+use muster_study::records::snapshots;
+use muster_study::records::submitted_tasks::RunPart;
 
 use crate::FileError;
 
@@ -44,7 +42,7 @@ pub(crate) struct PlanRecorder {
     /// The position after the last recorded task.
     pub next_position: u64,
     /// The digests of the files that the last [`PlanRecorder::read`] has hashed.
-    pub(crate) digests: muster_history::fingerprint::HashedFiles,
+    pub(crate) digests: muster_study::fingerprint::HashedFiles,
 }
 
 impl PlanRecorder {

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use muster_describe::ensemble::{Ensemble, RowRequest};
+use muster_plan::ensemble::{Ensemble, RowRequest};
 use muster_proto::TaskId;
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::task::{TaskBody, Template};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use muster_history::dirs;
 use muster_proto::task::FileRef;
 use muster_proto::{Digest, SourceUrl};
+use muster_study::dirs;
 use muster_transfer::stream::{RefusalReason, TransferError};
 
 use crate::{Client, ClientError};

@@ -7,7 +7,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 
-use muster_describe::ensemble::{EnsembleError, ReadableTasks};
+use muster_plan::ensemble::{EnsembleError, ReadableTasks};
 use muster_proto::Digest;
 use muster_proto::task::{FileRef, TaskBody, Template};
 use muster_proto::task_set::TaskSet;

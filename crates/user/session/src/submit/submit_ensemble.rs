@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use muster_describe::ensemble::{Ensemble, InputFiles, Prepared, ReadableTasks};
+use muster_plan::ensemble::{Ensemble, InputFiles, Prepared, ReadableTasks};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::limits::{BATCH_MAX, UNNEEDED_GRACE};
 use muster_proto::task::Template;

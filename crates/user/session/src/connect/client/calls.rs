@@ -4,12 +4,12 @@
 //! The key of a submit of calls begins with a fixed mark. A master of any release that stores
 //! submits can therefore be asked for them.
 
-use muster_history::records::submitted_tasks::SubmittedTasks;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::submit::SubmitKey;
 use muster_proto::task::{Command, Template};
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::ReleaseKeys;
+use muster_study::records::submitted_tasks::SubmittedTasks;
 
 use super::Client;
 

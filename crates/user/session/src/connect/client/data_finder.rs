@@ -5,7 +5,7 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 
-use muster_describe::site_storage::SiteStorage;
+use muster_plan::site_storage::SiteStorage;
 use muster_proto::task::{DataPlace, FileRef, SiteDestination};
 use muster_proto::wire::{DataUnavailable, FindData, Frame, StorageCheck, WriteData, WriteFailure};
 use muster_proto::{MasterId, Peer, RelPath};

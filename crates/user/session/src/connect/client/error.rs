@@ -10,7 +10,7 @@ use muster_proto::{Digest, Peer, TaskId};
 use muster_transport::endpoint::{CloseReason, DialError};
 use muster_transport::route;
 
-use muster_describe::task_limits::ExceededLimit;
+use muster_plan::task_limits::ExceededLimit;
 
 /// The reason why a request to a master failed.
 #[derive(Clone, Debug, thiserror::Error)]

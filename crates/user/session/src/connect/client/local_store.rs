@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::thread;
 
-use muster_describe::library::is_buffer;
+use muster_plan::library::is_buffer;
 use muster_proto::Digest;
 use muster_store::ContentStore;
 use muster_store::content::{BUFFER_BYTES, CLEAN_REQUEST_FILE, READ_BYTES};

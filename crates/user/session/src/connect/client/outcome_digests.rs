@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use muster_history::digest::short_digest;
 use muster_proto::TaskId;
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task_set::TaskSet;
+use muster_study::digest::short_digest;
 
 /// Detects redelivered outcomes whose outputs have changed.
 #[derive(Debug, Default)]

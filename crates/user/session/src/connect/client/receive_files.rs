@@ -10,7 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_describe::parallel_files;
+use muster_plan::parallel_files;
 use muster_proto::limits::SMALL_FILE_BYTES_MAX;
 use muster_proto::task::FileRef;
 use muster_proto::wire::bulk::{ABSENT, BulkRequest};

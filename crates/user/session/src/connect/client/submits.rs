@@ -8,10 +8,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use muster_describe::in_place::umask;
-use muster_describe::task_options::identity_of;
-use muster_history::digest::hash_prefix;
-use muster_history::paths::local_path;
+use muster_plan::in_place::umask;
+use muster_plan::task_options::identity_of;
 use muster_proto::Digest;
 use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX};
 use muster_proto::submit::{Rows, SubmitKey};
@@ -22,11 +20,13 @@ use muster_proto::wire::{
 use muster_proto::{MasterId, TaskId, TaskKey};
 use muster_store::Durability;
 use muster_store::publish::write_file;
+use muster_study::digest::hash_prefix;
+use muster_study::paths::local_path;
 use muster_transport::runtime::{join_blocking, spawn_blocking};
 
 use super::session::ReplySender;
 use super::{Client, ClientError, TaskRange};
-use muster_describe::task_limits::check_weighed;
+use muster_plan::task_limits::check_weighed;
 
 /// Tasks that share a template, with the metadata that the master stores about their submit.
 #[derive(Debug, Default)]

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 
-use muster_describe::parallel_files;
+use muster_plan::parallel_files;
 use muster_proto::outcome::OutputModes;
 use muster_proto::task::FileAttributes;
 use muster_proto::{Digest, RelPath, TaskId, os_text};
@@ -321,7 +321,7 @@ impl TempFile {
 
     /// Whether the file is too large to be fingerprinted by its digest.
     fn is_large(&self) -> bool {
-        self.bytes > muster_history::fingerprint::CONTENTS_BYTES_MAX
+        self.bytes > muster_study::fingerprint::CONTENTS_BYTES_MAX
     }
 
     /// Whether the written bytes have this digest.
@@ -479,7 +479,7 @@ fn create_temp_file(dir: &OwnedFd, task: TaskId, permissions: u32) -> io::Result
     }
 }
 
-static UMASK: LazyLock<u16> = LazyLock::new(muster_describe::in_place::umask);
+static UMASK: LazyLock<u16> = LazyLock::new(muster_plan::in_place::umask);
 
 /// Maximum number of files synced together. Each holds two file descriptors until the sync.
 pub(crate) const BATCH_FILES_MAX: usize = 32;

@@ -3,10 +3,10 @@
 use std::env;
 use std::os::unix::fs::PermissionsExt as _;
 
-use muster_describe::command_files::Listings;
-use muster_describe::syntax::printable;
-use muster_history::paths::local_path;
+use muster_plan::command_files::Listings;
+use muster_plan::syntax::printable;
 use muster_proto::outcome::{Failure, RunResult};
+use muster_study::paths::local_path;
 
 /// A program that a task did not find.
 #[derive(Clone, Debug, PartialEq, Eq)]

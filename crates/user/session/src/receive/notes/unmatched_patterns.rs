@@ -5,12 +5,12 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use muster_describe::syntax::printable;
-use muster_history::paths::local_path;
-use muster_history::records::submitted_tasks::OutputPatterns;
+use muster_plan::syntax::printable;
 use muster_proto::RelPath;
 use muster_proto::outcome::{Failure, RunResult};
 use muster_store::glob::{PathPattern, SEARCH_STEPS_MAX, has_wildcard_directory};
+use muster_study::paths::local_path;
+use muster_study::records::submitted_tasks::OutputPatterns;
 
 /// The output patterns of tasks that were submitted together, as long as no file has matched them.
 #[derive(Debug, Default)]

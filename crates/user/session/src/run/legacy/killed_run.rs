@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use muster_describe::ensemble::{Ensemble, InputFiles, TaskDigests};
+use muster_plan::ensemble::{Ensemble, InputFiles, TaskDigests};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::submit::{RowRange, SubmitKey};

@@ -6,11 +6,11 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
-use muster_describe::ensemble::Ensemble;
-use muster_history::dirs;
+use muster_plan::ensemble::Ensemble;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::{Incarnation, TaskId};
+use muster_study::dirs;
 use serde::Deserialize;
 
 use crate::Client;

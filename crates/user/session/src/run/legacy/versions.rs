@@ -6,12 +6,12 @@ use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 
-use muster_describe::directory_entries::entries_below;
-use muster_describe::ensemble::{Ensemble, Fingerprinter};
-use muster_history::digest::short_digest;
-use muster_history::fingerprint::CONTENTS_BYTES_MAX;
-use muster_history::paths::local_path;
-use muster_history::records::run_record::TaskEntry;
+use muster_plan::directory_entries::entries_below;
+use muster_plan::ensemble::{Ensemble, Fingerprinter};
+use muster_study::digest::short_digest;
+use muster_study::fingerprint::CONTENTS_BYTES_MAX;
+use muster_study::paths::local_path;
+use muster_study::records::run_record::TaskEntry;
 
 /// Computes input digests as release 0.4 did.
 #[derive(Debug, Default)]

@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use muster_history::earlier_runs::{EarlierRuns, Submitted, TaskHistory};
-use muster_history::records::recorded_run::EntryReader;
-use muster_history::records::run_record::{Settlement, TaskEntry};
-use muster_history::records::submitted_tasks::RunPart;
-use muster_history::records::updates::{EncodedChanges, RunUpdate};
-use muster_history::study::{Row, Try};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::earlier_work::{EarlierTask, Resumed, runs_again};
 use muster_proto::wire::KnownState;
+use muster_study::earlier_runs::{EarlierRuns, Submitted, TaskHistory};
+use muster_study::records::recorded_run::EntryReader;
+use muster_study::records::run_record::{Settlement, TaskEntry};
+use muster_study::records::submitted_tasks::RunPart;
+use muster_study::records::updates::{EncodedChanges, RunUpdate};
+use muster_study::study::{Row, Try};
 
 use super::{LoggedEnds, Resume, is_mistake, last_planned};
 use crate::FileError;

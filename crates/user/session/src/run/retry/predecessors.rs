@@ -1,14 +1,14 @@
 //! Finds the tasks that stand for the predecessors of retried tasks now, and points dependencies
 //! to them.
 
-use muster_history::dependency::TaskDependency;
-use muster_history::records::recorded_tasks::RecordedTasks;
-use muster_history::study::{History, Standings};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::{Dependency, DependencyKind};
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::KnownState;
+use muster_study::dependency::TaskDependency;
+use muster_study::records::recorded_tasks::RecordedTasks;
+use muster_study::study::{History, Standings};
 
 use super::NewNumbers;
 use crate::studies::load_standings;

@@ -8,20 +8,20 @@ use std::collections::BTreeMap;
 use std::env;
 use std::path::{Path, PathBuf};
 
-use muster_describe::ensemble::{Ensemble, InputFiles};
-use muster_describe::syntax::Syntax;
-use muster_history::paths::local_path;
-use muster_history::records::recorded_run::RecordedRun;
-use muster_history::records::recorded_tasks::RecordedTasks;
-use muster_history::records::remembered_submits::RememberedSubmit;
-use muster_history::records::submitted_tasks::{RunPart, SubmittedTasks};
-use muster_history::records::updates::{EncodedChanges, RunUpdate};
+use muster_plan::ensemble::{Ensemble, InputFiles};
+use muster_plan::syntax::Syntax;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::TaskChanges;
 use muster_proto::task_set::tasks_of;
 use muster_proto::text::escape::escape_control;
 use muster_proto::wire::OptionChanges;
+use muster_study::paths::local_path;
+use muster_study::records::recorded_run::RecordedRun;
+use muster_study::records::recorded_tasks::RecordedTasks;
+use muster_study::records::remembered_submits::RememberedSubmit;
+use muster_study::records::submitted_tasks::{RunPart, SubmittedTasks};
+use muster_study::records::updates::{EncodedChanges, RunUpdate};
 
 use super::predecessors::redirect;
 use super::{EndedTask, NewNumbers, Retry, RetryCommand};
