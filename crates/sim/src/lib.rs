@@ -36,7 +36,7 @@
 //! - Simulated CPU costs: `world/processor.rs`. `crates/apps/experiments/src/role_costs.rs`
 //!   measures them.
 //! - The work in a scenario: `scenario/work_keys.rs` and `scenario/job_list.rs`.
-//! - Reports: `crates/apps/sim-report/src/simulation/`.
+//! - Reports: `crates/apps/experiments/src/reports/simulation/`.
 
 pub mod actor;
 pub mod catalog;

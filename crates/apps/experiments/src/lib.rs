@@ -10,6 +10,7 @@ pub mod makeflow_work;
 pub mod many_workers;
 mod output;
 pub mod real_run;
+pub mod reports;
 pub mod role_costs;
 mod scenario_source;
 mod simulate;

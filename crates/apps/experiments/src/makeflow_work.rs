@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use muster_engine::makeflow::{Language, default_log, read_workflow};
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_sim::scenario::{
     JobKind, ListedTask, NamedFile, ParsedJob, TaskNames, category_name, write_table,
 };
+use muster_workflow::engine::makeflow::{Language, default_log, read_workflow};
 use muster_workflow::makeflow::log::run_times;
 use muster_workflow::makeflow::{Action, Graph, Makeflow, Rule, RuleFile};
 use serde::de::IgnoredAny;

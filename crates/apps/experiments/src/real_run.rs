@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::reports::validation::{LinkTraffic, RunSummary};
 use muster_embedded::embedded::{ChildProcesses, EmbeddedFederation, FederationPlan};
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
@@ -16,7 +17,6 @@ use muster_proto::{Digest, Role, Span, TaskId};
 use muster_session::{Client, OutcomeWatch};
 use muster_sim::validation::wide_area::{SITE_WORKER_CORES, SITE_WORKERS, WideAreaLink};
 use muster_sim::validation::{SITES, WORKERS, Workload, WorkloadTasks, template};
-use muster_sim_report::validation::{LinkTraffic, RunSummary};
 use muster_transfer::netbench::{NetworkConditions, UdpProxy};
 use muster_transport::clock::Clock;
 use tokio::time::sleep;

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{OnceLock, mpsc};
 
+use crate::reports::simulation;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_report::amounts::{count, seconds};
 use muster_sim::run::{Progress, RunOptions, RunReport, run_with_progress};
 use muster_sim::scenario::{Override, Scenario};
-use muster_sim_report::simulation;
 use muster_transport::clock::Clock;
 
 /// A scenario, and the `key=value` overrides that were applied when its file was read.

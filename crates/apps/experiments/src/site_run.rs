@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use crate::reports::validation::RunSummary;
 use muster_proto::logs::event::Event;
 use muster_proto::logs::task_record::TaskState;
 use muster_sim::scenario::{PoolSpec, Scenario, WorkSpec};
 use muster_sim::validation::mean_completion_times_s;
-use muster_sim_report::validation::RunSummary;
 use muster_transport::clock::Clock;
 use tokio::time::sleep;
 

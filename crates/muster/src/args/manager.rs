@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_engine::{ListenOptions, Unsupported};
 use muster_proto::task::{Algorithm, Policy};
+use muster_workflow::engine::{ListenOptions, Unsupported};
 
 /// Where workers connect, and how their jobs are scheduled.
 #[derive(Args, Clone, Debug)]

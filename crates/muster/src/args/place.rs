@@ -1,8 +1,8 @@
 //! Options that select where a workflow command, such as `muster makeflow`, runs its jobs.
 
 use clap::Args;
-use muster_engine::{Place, Unsupported, Workers};
 use muster_plan::task_options::host_list::ExcludedNames;
+use muster_workflow::engine::{Place, Unsupported, Workers};
 
 use super::ManagerListenArgs;
 

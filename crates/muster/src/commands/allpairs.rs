@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_engine::allpairs::{AllPairsOptions, compute_block, run};
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_workflow::engine::allpairs::{AllPairsOptions, compute_block, run};
 
 use crate::args::PlaceArgs;
 use crate::output::{TerminalReporter, print};

@@ -5,10 +5,10 @@ mod options;
 mod other_options;
 mod viz;
 
-use muster_engine::makeflow::{clean, run};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::quantity::counted;
 use muster_session::FileError;
+use muster_workflow::engine::makeflow::{clean, run};
 
 use crate::output::TerminalReporter;
 

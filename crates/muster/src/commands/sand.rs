@@ -6,9 +6,9 @@ mod filter;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use muster_engine::sand;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::quantity::counted;
+use muster_workflow::engine::sand;
 
 use align::{AlignArgs, AlignKernelArgs};
 use filter::{FilterArgs, FilterKernelArgs};

@@ -1,6 +1,6 @@
 //! `muster sim`: simulates federations, using the production schedulers.
 //!
-//! These commands are thin wrappers around `muster_sim` (the simulator) and `muster_sim_report`
+//! These commands are thin wrappers around `muster_sim` (the simulator) and `muster_experiments::reports`
 //! (the reports).
 
 mod chaos;

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_engine::Unsupported;
-use muster_engine::wavefront::{WavefrontOptions, run};
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_workflow::engine::Unsupported;
+use muster_workflow::engine::wavefront::{WavefrontOptions, run};
 
 use crate::args::PlaceArgs;
 use crate::output::TerminalReporter;

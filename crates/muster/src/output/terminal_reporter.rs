@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal as _, Write as _};
 
-use muster_engine::Reporter;
+use muster_workflow::engine::Reporter;
 
 /// Prints to standard error. Progress is shown only if that is a terminal.
 #[derive(Debug)]

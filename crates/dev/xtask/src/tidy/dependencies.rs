@@ -8,19 +8,8 @@ use serde_json::Value;
 use super::Finding;
 
 /// The pure crates, which must not do IO: the state machines and their building blocks.
-pub const PURE: [&str; 12] = [
-    "proto",
-    "sched",
-    "master",
-    "foreman",
-    "worker",
-    "catalog",
-    "standby",
-    "workflow",
-    "pool",
-    "sim",
-    "report",
-    "sim-report",
+pub const PURE: [&str; 10] = [
+    "proto", "sched", "master", "foreman", "worker", "catalog", "standby", "pool", "sim", "report",
 ];
 
 /// The role crates, which communicate through `proto::wire` and must not depend on each other.
@@ -30,7 +19,7 @@ const ROLES: [&str; 4] = ["master", "foreman", "worker", "catalog"];
 const IMPURE: [&str; 18] = [
     "muster-deploy",
     "muster-experiments",
-    "muster-engine",
+    "muster-workflow",
     "muster-monitor",
     "muster-slurm",
     "muster-capi",
@@ -73,8 +62,8 @@ const ASYNC_ALLOWED: [&str; 15] = [
 
 /// Pairs of a package and a crate that it must not link, even transitively.
 const UNLINKED: [(&str, &str); 8] = [
-    ("muster-engine", "clap"),
-    ("muster-engine", "muster-sim"),
+    ("muster-workflow", "clap"),
+    ("muster-workflow", "muster-sim"),
     ("muster-session", "muster-executor"),
     ("muster-session", "muster-node"),
     ("muster-monitor", "clap"),
@@ -198,9 +187,6 @@ pub fn check(graph: &PackageGraph) -> Vec<Finding> {
         if ROLES.contains(&short_name) {
             findings.extend(check_role_crate(name, member));
         }
-        if short_name == "workflow" {
-            findings.extend(check_workflow_crate(member));
-        }
         for (_, unwanted) in UNLINKED.iter().filter(|(package, _)| package == name) {
             if let Some(chain) = graph.find_chain(&member.id, unwanted) {
                 let advice = format!("break the chain {}; see UNLINKED.", chain.join(" -> "));
@@ -254,22 +240,6 @@ fn check_role_crate(name: &str, member: &Member) -> Vec<Finding> {
             Finding::in_file(
                 &member.manifest,
                 format!("remove {other}: roles meet in muster-proto's wire only."),
-            )
-        })
-        .collect()
-}
-
-fn check_workflow_crate(member: &Member) -> Vec<Finding> {
-    let workspace_dependencies = member
-        .direct_dependencies
-        .iter()
-        .filter(|name| *name == "muster" || name.starts_with("muster-"));
-    let forbidden = workspace_dependencies.filter(|name| *name != "muster-proto");
-    forbidden
-        .map(|name| {
-            Finding::in_file(
-                &member.manifest,
-                format!("remove {name}: muster-workflow knows muster-proto only."),
             )
         })
         .collect()
@@ -359,9 +329,9 @@ mod tests {
                 ][..],
             ),
             (
-                "muster-engine -> muster-slurm\nmuster-slurm -> clap\nclap ->",
+                "muster-workflow -> muster-slurm\nmuster-slurm -> clap\nclap ->",
                 &[
-                    "crates/engine/Cargo.toml: break the chain muster-engine -> muster-slurm -> clap",
+                    "crates/workflow/Cargo.toml: break the chain muster-workflow -> muster-slurm -> clap",
                 ],
             ),
             // Dev-dependencies do not make a crate impure.
@@ -381,12 +351,6 @@ mod tests {
                 "muster-store -> tokio\nmuster-node -> tokio\ntokio ->",
                 &[
                     "crates/store/Cargo.toml: remove tokio: this crate is synchronous; see ASYNC_ALLOWED.",
-                ],
-            ),
-            (
-                "muster-workflow -> muster-sched\nmuster-sched ->",
-                &[
-                    "crates/workflow/Cargo.toml: remove muster-sched: muster-workflow knows muster-proto only.",
                 ],
             ),
         ] {

@@ -5,10 +5,10 @@ use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
 use clap::Args;
-use muster_engine::makeflow::{default_log, read_workflow};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_session::FileError;
 use muster_study::paths::local_path;
+use muster_workflow::engine::makeflow::{default_log, read_workflow};
 use muster_workflow::makeflow::view::Shape;
 
 use super::options::LanguageArgs;

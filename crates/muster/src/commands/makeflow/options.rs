@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use muster_engine::Unsupported;
-use muster_engine::makeflow::{CleanWhat, Language, MakeflowOptions, default_log};
 use muster_plan::arguments::Shell;
 use muster_proto::text::shell::quote_line;
+use muster_workflow::engine::Unsupported;
+use muster_workflow::engine::makeflow::{CleanWhat, Language, MakeflowOptions, default_log};
 use muster_workflow::makeflow::Collection;
 
 use super::other_options::OtherOptions;

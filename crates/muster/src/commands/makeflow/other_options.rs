@@ -1,7 +1,7 @@
 //! Makeflow options that Muster ignores or rejects.
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
-use muster_engine::Unsupported;
+use muster_workflow::engine::Unsupported;
 
 /// The unsupported options that were given.
 #[derive(Debug, Default)]

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_engine::makeflow::{default_log, read_workflow};
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_workflow::engine::makeflow::{default_log, read_workflow};
 use muster_workflow::makeflow::view::{to_dot, to_json};
 
 use super::options::LanguageArgs;

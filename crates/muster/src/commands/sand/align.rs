@@ -7,11 +7,11 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, ValueEnum};
-use muster_engine::sand::align::{AlignOptions, align_list, run};
-use muster_engine::{Unsupported, find_program};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_sand::kernel::{Format, KernelOptions, Kind};
 use muster_session::FileError;
+use muster_workflow::engine::sand::align::{AlignOptions, align_list, run};
+use muster_workflow::engine::{Unsupported, find_program};
 
 use crate::args::PlaceArgs;
 use crate::output::{TerminalReporter, print};

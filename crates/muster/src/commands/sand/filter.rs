@@ -4,9 +4,9 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_engine::sand::filter::{FilterOptions, KmerOptions, compare_files, run};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_session::FileError;
+use muster_workflow::engine::sand::filter::{FilterOptions, KmerOptions, compare_files, run};
 
 use crate::args::{DebugArgs, PlaceArgs};
 use crate::output::{TerminalReporter, print};

@@ -6,11 +6,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use muster_experiments::reports::simulation::{Comparison, Side};
 use muster_experiments::{Repeats, ScenarioSource, SimError, Simulation, simulate_all};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_sim::run::RunReport;
 use muster_sim::scenario::{Override, sweep};
-use muster_sim_report::simulation::{Comparison, Side};
 use serde_json::Value;
 
 use super::report_files::ReportFiles;

@@ -2,11 +2,11 @@
 
 use clap::Args;
 use muster_experiments::ScenarioSource;
+use muster_experiments::reports::simulation::first_sentence;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::text_table::Align::Left;
 use muster_report::text_table::TextTable;
 use muster_sim::scenario::SHIPPED;
-use muster_sim_report::simulation::first_sentence;
 use serde_json::json;
 
 use crate::output::print;

@@ -5,8 +5,6 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_engine::Unsupported;
-use muster_engine::makeflow::{Language, default_log, read_workflow};
 use muster_experiments::SimError;
 use muster_experiments::makeflow_work::jobs_of;
 use muster_proto::Span;
@@ -16,6 +14,8 @@ use muster_report::escape::escape_control;
 use muster_session::FileError;
 use muster_sim::run::{RunOptions, run};
 use muster_sim::scenario::{ParsedJob, Scenario, write_table};
+use muster_workflow::engine::Unsupported;
+use muster_workflow::engine::makeflow::{Language, default_log, read_workflow};
 use muster_workflow::makeflow::log::run_times;
 use muster_workflow::makeflow::{Forecast, Makeflow};
 use serde_json::json;

@@ -9,6 +9,7 @@ mod tests;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use muster_experiments::reports::recorded_run::{RunStatistics, policy_table};
 use muster_experiments::{Repeats, SimError, Simulation, simulate_all};
 use muster_master::MasterEvent;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -18,7 +19,6 @@ use muster_report::amounts;
 use muster_report::escape::escape_lines;
 use muster_sim::replay::{JournaledRun, LoggedRun, NotReplayable, WorkerChoice};
 use muster_sim::scenario::{Override, Scenario, sweep};
-use muster_sim_report::recorded_run::{RunStatistics, policy_table};
 use muster_store::journal;
 use muster_study::dirs;
 use serde_json::json;

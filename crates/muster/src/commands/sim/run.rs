@@ -3,6 +3,7 @@
 use std::io::Write as _;
 
 use clap::Args;
+use muster_experiments::reports::simulation::{self, Comparison, Side, Sweep, SweepTasks};
 use muster_experiments::{
     Repeats, ScenarioSource, SimError, Simulation, simulate_all, simulate_scenario,
 };
@@ -10,7 +11,6 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_session::FileError;
 use muster_sim::run::RunReport;
 use muster_sim::scenario::sweep;
-use muster_sim_report::simulation::{self, Comparison, Side, Sweep, SweepTasks};
 
 use super::report_files::ReportFiles;
 use crate::error::JsonError;

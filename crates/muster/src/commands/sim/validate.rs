@@ -18,6 +18,7 @@ use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser};
 use muster_embedded::embedded::site_name;
 use muster_experiments::many_workers::ManyWorkers;
+use muster_experiments::reports::validation::{RunSummary, ValidationResult, host_table};
 use muster_experiments::role_costs::measure_slow_master;
 use muster_experiments::{
     SimError, calibrate, real_run, simulate_scenario, site_run, workload_files,
@@ -30,7 +31,6 @@ use muster_sim::scenario::{ParsedJob, Scenario};
 use muster_sim::validation::limit_cases::{LimitCase, MANY_WORKERS, real_tasks};
 use muster_sim::validation::site_cases::SiteCase;
 use muster_sim::validation::{HostParameters, Model, Workload, WorkloadKind};
-use muster_sim_report::validation::{RunSummary, ValidationResult, host_table};
 use muster_transport::clock::Clock;
 use serde_json::json;
 

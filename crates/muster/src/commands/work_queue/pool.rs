@@ -11,7 +11,6 @@ use std::thread;
 use std::time::Duration;
 
 use muster_deploy::pool_link::{ClientLink, connect};
-use muster_engine::OPTIONS_RESOURCE;
 use muster_node::pools::{
     PoolDir, PoolParent, keep_pools, pool_variables, program_sha256, serve_program,
 };
@@ -28,6 +27,7 @@ use muster_transport::catalog::addresses::{advertised_addresses, wildcard_addres
 use muster_transport::clock::wall_ms;
 use muster_transport::runtime::limits::spawn_thread;
 use muster_transport::tasks::Tasks;
+use muster_workflow::engine::OPTIONS_RESOURCE;
 use tokio::net::TcpListener;
 
 use super::WorkQueueFactoryArgs;
