@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use muster_transport::clock::Clock;
+use muster_host::clock::Clock;
 use serde_json::Value;
 
 use crate::daemon::Daemon;

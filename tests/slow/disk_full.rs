@@ -5,9 +5,9 @@
 
 use std::fs;
 
+use muster_host::clock::Clock;
 use muster_proto::Time;
 use muster_testkit::SmallDisk;
-use muster_transport::clock::Clock;
 use serde_json::Value;
 
 use muster_session::ClientError;

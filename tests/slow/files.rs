@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Barrier};
 
+use muster_host::clock::Clock;
 use muster_proto::Time;
-use muster_transport::clock::Clock;
 use serde_json::Value;
 
 use crate::daemon::Daemon;

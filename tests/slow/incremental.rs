@@ -264,7 +264,7 @@ fn concurrent_run_is_refused_and_memory_change_reruns_nothing() {
 fn a_cctools_makeflow_log_is_trusted_until_a_rule_is_edited() {
     let fixture = Fixture::new();
     fixture.write("a", "theirs");
-    let timestamp = muster_transport::clock::wall_ms() * 1_000 + 1;
+    let timestamp = muster_host::clock::wall_ms() * 1_000 + 1;
     // A log from the original Makeflow, which says that `a` was created successfully.
     let log = format!(
         "# STARTED {timestamp}\n# FILE {timestamp} a 1 0\n{timestamp} 0 1 9 0 1 0 0 0 1\n# FILE {timestamp} a 2 6\n{timestamp} 0 2 9 0 0 1 0 0 1\n"

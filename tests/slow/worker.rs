@@ -6,8 +6,8 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
+use muster_host::clock::Clock;
 use muster_proto::Span;
-use muster_transport::clock::Clock;
 
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Running, sh};

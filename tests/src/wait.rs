@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use muster_host::clock::Clock;
 use muster_proto::Span;
-use muster_transport::clock::Clock;
 
 /// Calls `poll` until it returns `Some`, and returns the value.
 ///

@@ -6,9 +6,9 @@ pub mod node_plan;
 use std::process::Command;
 use std::{env, fs};
 
+use muster_host::machine::host_name;
 use muster_node::host::real_program;
 use muster_pool::systems::SRUN_ON_EACH_NODE;
-use muster_transport::host::host_name;
 
 /// The nodes of a batch job.
 #[derive(Debug, PartialEq, Eq)]

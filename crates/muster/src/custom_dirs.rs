@@ -21,7 +21,7 @@ pub fn register(dir: &Path) {
     }
     // Prefix links with the host name, and prune only this host's dangling links. Hosts may share a
     // home directory, and a valid link to another host's local disk looks dangling from here.
-    let host_prefix = format!("{}-", muster_transport::host::host_name());
+    let host_prefix = format!("{}-", muster_host::machine::host_name());
     for link in fs::read_dir(&links).into_iter().flatten().flatten() {
         if link.file_name().as_encoded_bytes().starts_with(host_prefix.as_bytes())
             && !link.path().exists()

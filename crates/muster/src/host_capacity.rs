@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use muster_embedded::embedded::FederationPlan;
+use muster_host::machine::Grant;
 use muster_node::task_runner::Gpus;
 use muster_plan::ensemble::Ensemble;
 use muster_proto::Resources;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_report::amounts::counted;
-use muster_transport::host::Grant;
 use serde::{Deserialize, Serialize};
 
 /// The resources that this host has for workers.

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use muster_host::clock::Clock;
+use muster_host::runtime::log_queue::LogWriter;
 use muster_proto::{Span, Time};
-use muster_transport::clock::Clock;
-use muster_transport::runtime::log_queue::LogWriter;
 use tracing_subscriber::fmt::MakeWriter;
 
 /// A log writer for standard error that suppresses repeated lines.

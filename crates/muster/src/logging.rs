@@ -2,7 +2,7 @@
 
 use std::env;
 
-use muster_transport::runtime::log_queue::LogWriter;
+use muster_host::runtime::log_queue::LogWriter;
 use tracing_subscriber::EnvFilter;
 
 use crate::log_repeats::RepeatFilter;

@@ -326,13 +326,13 @@ fn main() -> process::ExitCode {
         // A master gets more arenas, so that the thread that compacts its journal need not share
         // one. That thread's temporary copy of the state would fragment a shared arena.
         let is_master = matches!(muster.command, Command::Master(_));
-        muster_transport::memory::limit_arenas(if is_master { 32 } else { 8 });
+        muster_host::memory::limit_arenas(if is_master { 32 } else { 8 });
     }
     logging::init(muster.command.log_format());
     muster_deploy::notice::set_listener(output::print_notice);
     muster_deploy::tunnel::use_port_forward();
     let result = muster.command.run();
-    muster_transport::runtime::log_queue::flush();
+    muster_host::runtime::log_queue::flush();
     let exit = result.unwrap_or_else(|error| {
         output::print_error(&*error);
         error.exit_code()

@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use muster_deploy::task_protection::batch_job_state_dir;
+use muster_host::machine::host_name;
 use muster_node::host;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_session::scratch::{Cleanup, Scratch};
 use muster_store::{DirLock, FileError, claim_private};
 use muster_study::dirs;
-use muster_transport::host::host_name;
 
 /// The temporary directory of a worker in a batch job. The directory is deleted on drop. If the
 /// worker is killed, the next worker on the host deletes the directory.

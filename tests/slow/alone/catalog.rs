@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use muster_transport::clock::Clock;
+use muster_host::clock::Clock;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 

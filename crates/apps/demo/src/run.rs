@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
+use muster_host::clock::Clock;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::OutcomeKind;
 use muster_session::Client;
-use muster_transport::clock::Clock;
 use muster_workflow::replica_exchange::Exchange;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 

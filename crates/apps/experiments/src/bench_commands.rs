@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use muster_transport::clock::Clock;
+use muster_host::clock::Clock;
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 
 /// Builds `muster` commands that run with a private home directory and working directory.

@@ -6,6 +6,7 @@ use std::io::Write;
 use std::path::Path;
 
 use muster_embedded::embedded::{EmbeddedFederation, FederationPlan, RESTART_DELAY};
+use muster_host::clock::Clock;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::TaskBody;
@@ -13,7 +14,6 @@ use muster_session::{Client, FileError};
 use muster_sim::validation::{
     HostParameters, Workload, WorkloadFiles, WorkloadKind, WorkloadTasks, template,
 };
-use muster_transport::clock::Clock;
 
 use super::real_run::{run_tasks, wait_for_slots};
 use super::workload_files::{self, StagedWorkload};

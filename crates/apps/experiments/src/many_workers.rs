@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use muster_host::clock::Clock;
+use muster_host::tasks::Tasks;
 use muster_node::driver::waiting_workers;
 use muster_node::runtime::SystemError;
 use muster_node::runtime::runtime;
@@ -16,10 +18,8 @@ use muster_proto::{Peer, Role, Span};
 use muster_session::{Client, ClientOptions, Relocation, ShareDir};
 use muster_store::{ContentStore, Durability};
 use muster_transfer::StoreHandle;
-use muster_transport::clock::Clock;
 use muster_transport::endpoint::SIMULATED_HOST;
 use muster_transport::identity::Authority;
-use muster_transport::tasks::Tasks;
 use rustix::process::{Pid, Resource, getrlimit, setpriority_process, setrlimit};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tempfile::TempDir;
@@ -263,7 +263,7 @@ pub fn run_workers(args: &WorkersArgs) -> Result<(), CommandError> {
     limit.current = limit.maximum;
     setrlimit(Resource::Nofile, limit).map_err(|errno| SystemError(errno.into()))?;
     rustix::process::nice(WORKER_NICENESS).map_err(|errno| SystemError(errno.into()))?;
-    muster_transport::memory::return_large_buffers();
+    muster_host::memory::return_large_buffers();
     let authority = Authority::open_or_create(Path::new(KEYS))?;
     let store = ContentStore::open(Path::new(&format!("{}-{}", args.site, args.first)))
         .map_err(|error| SystemError(error.into()))?;

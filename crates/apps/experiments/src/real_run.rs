@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::reports::validation::{LinkTraffic, RunSummary};
 use muster_embedded::embedded::{ChildProcesses, EmbeddedFederation, FederationPlan};
+use muster_host::clock::Clock;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::Outcome;
@@ -18,7 +19,6 @@ use muster_session::{Client, OutcomeWatch};
 use muster_sim::validation::wide_area::{SITE_WORKER_CORES, SITE_WORKERS, WideAreaLink};
 use muster_sim::validation::{SITES, WORKERS, Workload, WorkloadTasks, template};
 use muster_transfer::netbench::{NetworkConditions, UdpProxy};
-use muster_transport::clock::Clock;
 use tokio::time::sleep;
 
 use super::workload_files::StagedWorkload;

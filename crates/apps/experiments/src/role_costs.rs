@@ -9,6 +9,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
+use muster_host::clock::{Clock, wall_ms};
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::OutcomeKind;
@@ -17,7 +18,6 @@ use muster_proto::{Digest, RelPath, Span};
 use muster_sim::scenario::Costs;
 use muster_sim::validation::limit_cases::SlowMaster;
 use muster_sim::validation::template;
-use muster_transport::clock::{Clock, wall_ms};
 use serde::Serialize;
 use tokio::time::sleep;
 

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{OnceLock, mpsc};
 
 use crate::reports::simulation;
+use muster_host::clock::Clock;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_report::amounts::{count, seconds};
 use muster_sim::run::{Progress, RunOptions, RunReport, run_with_progress};
 use muster_sim::scenario::{Override, Scenario};
-use muster_transport::clock::Clock;
 
 /// A scenario, and the `key=value` overrides that were applied when its file was read.
 #[derive(Debug)]
@@ -56,8 +56,8 @@ pub fn simulate_all(
         .max()
         .unwrap_or(0);
     // Use one thread per core, or fewer if the simulations would exceed half of the memory.
-    let threads = (muster_transport::host::memory_bytes() / 2 / bytes_max.max(1))
-        .clamp(1, muster_transport::host::cores().max(1).into());
+    let threads = (muster_host::machine::memory_bytes() / 2 / bytes_max.max(1))
+        .clamp(1, muster_host::machine::cores().max(1).into());
     std::thread::scope(|scope| {
         let (sender, receiver) = mpsc::channel();
         for sender in vec![sender; threads as usize] {

@@ -12,11 +12,11 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::reports::validation::RunSummary;
+use muster_host::clock::Clock;
 use muster_proto::logs::event::Event;
 use muster_proto::logs::task_record::TaskState;
 use muster_sim::scenario::{PoolSpec, Scenario, WorkSpec};
 use muster_sim::validation::mean_completion_times_s;
-use muster_transport::clock::Clock;
 use tokio::time::sleep;
 
 use super::bench_commands::{BenchCommands, BenchDaemon};

@@ -16,12 +16,12 @@ use std::process::{Child, Command, ExitStatus};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use muster_host::clock::Clock;
 use muster_node::host::without_slurm_links;
 use muster_node::pools::is_job_variable;
 use muster_proto::task::variables::{BATCH_JOB, TIME_LIMIT_FILE};
 use muster_proto::task::{EXIT_CODE_RESTART, GRACE_DEFAULT};
 use muster_proto::{Resources, Span};
-use muster_transport::clock::Clock;
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;

@@ -10,9 +10,9 @@ use jiff::civil::DateTime;
 use jiff::fmt::strtime;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
+use muster_host::clock::wall_ms;
 use muster_node::host::local_now;
 use muster_proto::os_text;
-use muster_transport::clock::wall_ms;
 
 /// Returns the first file called `name` in the directories of `PATH`.
 pub fn search_path(name: &Path) -> Option<PathBuf> {

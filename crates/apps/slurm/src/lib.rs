@@ -70,7 +70,7 @@ fn dispatch(name: &str, arguments: &[String]) -> Result<u8> {
     if arguments.get(1).is_some_and(|argument| argument == "-V" || argument == "--version") {
         return table::print(&format!("slurm {SLURM_VERSION}\n"));
     }
-    let runtime = muster_transport::runtime::Runtime::new()?;
+    let runtime = muster_host::runtime::Runtime::new()?;
     runtime.block_on(async {
         match name {
             "sbatch" => sbatch::sbatch(arguments).await,

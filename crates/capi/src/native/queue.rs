@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use muster_embedded::local_sites::StopMode;
 use muster_embedded::queue::{LocalWorkers, MasterSettings, OwningQueue};
+use muster_host::clock::Clock;
 use muster_plan::task_options::OptionValue;
 use muster_session::connect::status_json;
 use muster_session::program::find_program;
 use muster_session::queue::{CallError, QueueRequest, RemoteMaster, catalog_addresses};
-use muster_transport::clock::Clock;
 
 use super::error::{Error, MUSTER_EMPTY, MUSTER_TIMEOUT, code_of, value_of};
 use super::program::program_dirs;

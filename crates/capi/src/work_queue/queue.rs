@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use muster_embedded::work_queue::{Manager, SharedManager, Waited, result_name};
+use muster_host::clock::wall_ms;
 use muster_session::queue::CallError;
-use muster_transport::clock::wall_ms;
 
 use super::constants::{work_queue_result_t, work_queue_task_state_t};
 use super::messages::{checked, refuse};

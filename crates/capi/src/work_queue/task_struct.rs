@@ -4,7 +4,7 @@ use std::ffi::c_int;
 use std::sync::Weak;
 
 use muster_embedded::work_queue::{TaskReport, TaskSpec};
-use muster_transport::clock::wall_ms;
+use muster_host::clock::wall_ms;
 
 use super::constants::{
     WORK_QUEUE_RESULT_RESOURCE_EXHAUSTION, WORK_QUEUE_RESULT_STDOUT_MISSING,

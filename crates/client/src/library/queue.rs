@@ -55,10 +55,10 @@ impl Queue {
 
     /// Creates a queue as [`local`](Self::local) does, with options.
     pub async fn local_with(options: LocalOptions) -> Result<Queue, Error> {
-        let cores = options.cores.unwrap_or_else(muster_transport::host::cores);
+        let cores = options.cores.unwrap_or_else(muster_host::machine::cores);
         let handle = unblock(move || start_local(options, cores)).await??;
         let worker_resources = Resources {
-            memory_bytes: muster_transport::host::memory_bytes(),
+            memory_bytes: muster_host::machine::memory_bytes(),
             ..Resources::cores(cores)
         };
         Ok(Queue::new(handle, Some(worker_resources)))

@@ -7,7 +7,7 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 use std::{io, panic};
 
-use muster_transport::clock::Clock;
+use muster_host::clock::Clock;
 use tokio::sync::oneshot;
 
 /// Runs a blocking call on a new thread. Dropping the future does not cancel the call.

@@ -1,12 +1,12 @@
 //! Asks the project's owner for confirmation before the selector `all` affects other people's
 //! tasks.
 
+use muster_host::runtime::spawn_blocking;
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task_set::{TaskRange, TaskSet};
 use muster_proto::wire::KnownState;
 use muster_session::Client;
-use muster_transport::runtime::spawn_blocking;
 
 use super::describe_tasks;
 use crate::output::confirm;

@@ -68,7 +68,7 @@ impl PlaceArgs {
             other => return Err(Unsupported(format!("-T {other}"))),
         };
         let max_local = self.max_local.or(self.local_cores);
-        let max_local = max_local.unwrap_or_else(|| muster_transport::host::cores() as usize);
+        let max_local = max_local.unwrap_or_else(|| muster_host::machine::cores() as usize);
         let workers = self.on.clone().map_or(workers, Workers::Project);
         let excluded = Vec::from_iter(self.exclude.iter().flat_map(|names| names.0.clone()));
         if !excluded.is_empty() && matches!(workers, Workers::None | Workers::Local) {

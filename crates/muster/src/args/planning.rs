@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use clap::Args;
+use muster_host::runtime::spawn_blocking;
 use muster_plan::ensemble::{EnsembleSpec, InputFiles};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::earlier_work::Resumed;
@@ -17,7 +18,6 @@ use muster_session::run::{LoggedEnds, Resume, ResumeNotes, RunPlan, UnfinishedRu
 use muster_study::dependency::TaskDependency;
 use muster_study::records::recorded_tasks::RecordedTasks;
 use muster_study::records::run_record::RunStart;
-use muster_transport::runtime::spawn_blocking;
 
 use super::{AfterArgs, MasterAddressArgs, TaskHosts};
 use crate::error::SystemError;

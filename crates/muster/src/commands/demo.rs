@@ -10,10 +10,10 @@ use muster_demo::run::Run;
 use muster_demo::tasks::DemoTasks;
 use muster_demo::{Exchange, ensemble, federation, page, summary};
 use muster_embedded::embedded::{EmbeddedFederation, FederationPlan};
+use muster_host::clock::Clock;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_session::FileError;
 use muster_session::scratch::{Cleanup, command_scratch};
-use muster_transport::clock::Clock;
 
 use crate::error::InvalidOptions;
 use crate::runtime::{Interrupt, runtime};

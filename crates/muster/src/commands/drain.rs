@@ -4,12 +4,12 @@ mod date;
 mod place;
 
 use clap::Args;
+use muster_host::clock::wall_ms;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::{DrainChange, DrainWindow};
 use muster_report::text_table::Align::Left;
 use muster_report::text_table::TextTable;
-use muster_transport::clock::wall_ms;
 
 use crate::args::values::parse_span;
 use crate::output::{format_minutes, print};

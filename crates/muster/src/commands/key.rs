@@ -7,11 +7,11 @@ mod rotate;
 
 use clap::{Args, Subcommand};
 use muster_deploy::cluster::catalog_addresses::token_addresses;
+use muster_host::clock::wall_ms;
 use muster_proto::certificates::PEOPLE;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::{Role, Span};
 use muster_session::connect::find_master::MasterLocation;
-use muster_transport::clock::wall_ms;
 use muster_transport::identity::Invitation;
 use serde_json::json;
 

@@ -12,8 +12,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use muster_embedded::embedded::{ChildProcesses, FederationPlan};
+use muster_host::runtime::limits::spawn_thread;
 use muster_proto::diagnostic::CommandError;
-use muster_transport::runtime::limits::spawn_thread;
 use tokio::sync::oneshot;
 
 use crate::args::exit_with_parent;

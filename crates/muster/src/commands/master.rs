@@ -11,6 +11,7 @@ use std::{env, thread};
 
 use clap::{Args, Subcommand};
 use muster_deploy::defaults::MASTER_PORT;
+use muster_host::runtime::limits::spawn_thread;
 use muster_node::daemon::{self, DaemonError, MasterOptions, MasterStart};
 use muster_plan::task_options::values::parse_resource;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -19,7 +20,6 @@ use muster_proto::wire::QueueSize;
 use muster_session::FileError;
 use muster_study::dirs;
 use muster_transport::catalog::addresses::wildcard_address;
-use muster_transport::runtime::limits::spawn_thread;
 
 use crate::args::values::{parse_memory, parse_name};
 use crate::args::{DaemonArgs, DiscoveryArgs, LinkArgs, counted_resources, default_state_dir};
@@ -158,9 +158,7 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
             tasks: args.max_open_tasks,
             // Default to a quarter of the memory, because journal compaction holds two more copies
             // of the tasks.
-            bytes: args
-                .max_open_memory
-                .unwrap_or_else(|| muster_transport::host::memory_bytes() / 4),
+            bytes: args.max_open_memory.unwrap_or_else(|| muster_host::machine::memory_bytes() / 4),
         },
         address_file: registration_file,
         discovery,

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use muster_host::clock::Clock;
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::{CloseCode, Frame, Status};
@@ -17,7 +18,6 @@ use muster_session::connect::find_master::CONNECT_TIMEOUT;
 use muster_session::issue_user_credentials;
 use muster_study::dirs;
 use muster_transport::certificates::clock_ahead_ms;
-use muster_transport::clock::Clock;
 use muster_transport::endpoint::{Carrier, DialError, Link, LinkKind, Proxy, ProxyError, dial};
 use muster_transport::frames::{LinkSide, exchange_hello};
 use muster_transport::keys::JoinedHost;

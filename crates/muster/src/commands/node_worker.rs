@@ -7,10 +7,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use clap::Args;
+use muster_host::machine::{Grant, host_name};
 use muster_node::daemon::DaemonError;
 use muster_proto::Resources;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_transport::host::{Grant, host_name};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 

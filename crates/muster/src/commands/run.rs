@@ -16,6 +16,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use muster_host::clock::Clock;
 use muster_plan::ensemble::EnsembleSpec;
 use muster_plan::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -29,7 +30,6 @@ use muster_session::{Client, MasterUse};
 use muster_study::dirs;
 use muster_study::paths::local_path;
 use muster_study::records::run_record::RunStart;
-use muster_transport::clock::Clock;
 
 use crate::args::failure_limit::{
     AtFailureLimit, FailureLimit, HaltCondition, parse_failure_limit, parse_halt,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
+use muster_host::runtime::Runtime;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::os_text;
 use muster_proto::wire::KnownState;
@@ -17,7 +18,6 @@ use muster_study::dirs;
 use muster_study::records::recorded_run::{Detail, EntryReader, RecordedRun};
 use muster_study::records::run_record::{RunRecord, TaskEntry, run_numbers, with_shell};
 use muster_study::study::{Study, Try};
-use muster_transport::runtime::Runtime;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;

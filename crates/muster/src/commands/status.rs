@@ -8,6 +8,7 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use clap::Args;
+use muster_host::clock::Clock;
 use muster_proto::TaskId;
 use muster_proto::certificates::PEOPLE;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -22,7 +23,6 @@ use muster_session::connect::status_json;
 use muster_session::studies::load_standings;
 use muster_study::running_runs::running_runs;
 use muster_study::study::{History, Standings};
-use muster_transport::clock::Clock;
 use muster_transport::identity::Authority;
 use tokio::time::sleep;
 

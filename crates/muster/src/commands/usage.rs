@@ -6,6 +6,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
+use muster_host::clock::wall_ms;
 use muster_node::daemon::{read_task_log, task_log_files};
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -17,7 +18,6 @@ use muster_report::table::Table;
 use muster_session::FileError;
 use muster_session::connect::find_master::stored_projects;
 use muster_study::dirs;
-use muster_transport::clock::wall_ms;
 
 use crate::args::values::parse_span;
 use crate::args::{CatalogAddressArgs, MasterAddressArgs};

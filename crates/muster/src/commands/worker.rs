@@ -19,6 +19,8 @@ use std::{env, fs};
 use clap::Args;
 use muster_deploy::defaults::KEPT_SANDBOXES;
 use muster_deploy::task_protection::{ProtectionArgs, WorkerSetting};
+use muster_host::clock::Clock;
+use muster_host::machine::{Grant, host_name, short_host_name};
 use muster_node::catalog::NamePattern;
 use muster_node::daemon::{
     self, DaemonError, DaemonOptions, Discovery, FileSource, ParentSource, ParentState,
@@ -38,8 +40,6 @@ use muster_session::connect::address::{BadAddress, given_address};
 use muster_session::connect::joined;
 use muster_study::dirs;
 use muster_transport::certificates::redeem_worker_token;
-use muster_transport::clock::Clock;
-use muster_transport::host::{Grant, host_name, short_host_name};
 use muster_transport::identity::{Credentials, IdentityError, Token};
 use muster_transport::keys::block_on;
 

@@ -4,10 +4,10 @@ use std::env;
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
+use muster_host::clock::Clock;
 use muster_proto::{Span, Time};
 use muster_report::amounts;
 use muster_report::escape::escape_control;
-use muster_transport::clock::Clock;
 
 use crate::output::Tally;
 

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Write as _};
 
+use muster_host::clock::Clock;
 use muster_plan::ensemble::{Ensemble, EnsembleTask};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -20,7 +21,6 @@ use muster_session::receive::notes::{RunNotes, UnmatchedPatterns};
 use muster_session::run::{DeliveredTask, RunEvent, RunObserver, RunPlan, RunReport};
 use muster_session::{StreamContents, to_ranges};
 use muster_store::Durability;
-use muster_transport::clock::Clock;
 use serde_json::json;
 
 use super::outcome_json::outcome_json;

@@ -4,7 +4,7 @@
 use std::ffi::CStr;
 use std::os::fd::BorrowedFd;
 
-use muster_transport::clock::wall_ms;
+use muster_host::clock::wall_ms;
 use rustix::fs::{AtFlags, StatxAttributes, StatxFlags, Timespec, Timestamps};
 
 /// Detects whether a directory has changed since it was last found clean.

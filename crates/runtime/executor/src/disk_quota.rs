@@ -12,10 +12,10 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
+use muster_host::clock::Clock;
 use muster_proto::outcome::Resource;
 use muster_proto::{Span, Time};
 use muster_store::remove_tree;
-use muster_transport::clock::Clock;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
 use rustix::io::Errno;
 

@@ -7,8 +7,8 @@
 
 use std::fs;
 
+use muster_host::clock::Clock;
 use muster_proto::Span;
-use muster_transport::clock::Clock;
 use rustix::event::{Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process};
 

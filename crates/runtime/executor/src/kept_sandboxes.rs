@@ -7,8 +7,8 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
+use muster_host::clock::wall_ms;
 use muster_proto::os_text;
-use muster_transport::clock::wall_ms;
 
 use super::message::ExecutionSpec;
 

@@ -4,8 +4,8 @@
 use std::io;
 use std::time::Duration;
 
+use muster_host::clock::Clock;
 use muster_proto::{Span, Time};
-use muster_transport::clock::Clock;
 
 use super::disk_quota::DiskQuota;
 use super::function_server::EXIT_CODE_UNANSWERED;

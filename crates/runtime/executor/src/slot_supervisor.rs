@@ -31,11 +31,11 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_host::clock::{Clock, wall_ms};
 use muster_proto::limits::LINGER;
 use muster_proto::outcome::Resource;
 use muster_proto::{Span, Time};
 use muster_store::content::ContentStore;
-use muster_transport::clock::{Clock, wall_ms};
 use rustix::fs::Mode;
 use rustix::process::{Pid, Signal};
 

@@ -9,10 +9,10 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use muster_host::clock::Clock;
 use muster_proto::task::SLOT_MARK;
 use muster_proto::task::variables::{BATCH_JOB, TIME_LIMIT_FILE};
 use muster_proto::{Span, Time, os_text};
-use muster_transport::clock::Clock;
 use rustix::fs::{Access, AtFlags, FileType, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 use rustix::process::Pid;

@@ -1,9 +1,9 @@
 //! Polls a running task's memory use and process count, and reports when it exceeds a limit.
 
+use muster_host::clock::Clock;
 use muster_proto::limits::PROCESSES_MAX;
 use muster_proto::outcome::Resource;
 use muster_proto::{Span, Time};
-use muster_transport::clock::Clock;
 use rustix::process::Pid;
 
 use super::control_group::ControlGroup;

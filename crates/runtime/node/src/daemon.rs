@@ -30,11 +30,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, io};
 
+use muster_host::runtime::{Runtime, limits, log_queue};
 use muster_proto::Role;
 use muster_proto::diagnostic::Diagnostic;
 use muster_proto::machine::{InvalidRecord, Relation};
 use muster_store::{ContentError, ContentStore, HostShare, JournalError, LockError};
-use muster_transport::runtime::{Runtime, limits, log_queue};
 
 use crate::driver::{Acceptor, DriverError};
 
@@ -307,7 +307,7 @@ fn report_ready(
 /// # Errors
 /// Fails if the process has no free descriptors.
 pub fn runtime() -> Result<Runtime, DaemonError> {
-    muster_transport::memory::return_large_buffers();
+    muster_host::memory::return_large_buffers();
     resident_code::load();
     log_queue::start();
     embedded_runtime()

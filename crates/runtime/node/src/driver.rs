@@ -28,11 +28,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_foreman::ServedProjects;
+use muster_host::clock::Clock;
 use muster_proto::machine::{Input, Machine, Never, Output, Record, Relation};
 use muster_proto::{Lsn, Peer, Role};
 use muster_transfer::StoreHandle;
 use muster_transport::catalog::addresses::GivenAddress;
-use muster_transport::clock::Clock;
 use muster_transport::endpoint::{Link, LinkRate, Listener};
 use muster_transport::identity::Credentials;
 use tokio::sync::{mpsc, watch};
@@ -289,7 +289,7 @@ impl LocalEffects<Never> for () {
 #[derive(Debug, thiserror::Error)]
 pub enum DriverError {
     /// The journal's thread could not be started.
-    #[error("cannot start the journal's thread: {}", muster_transport::runtime::limits::describe(.0))]
+    #[error("cannot start the journal's thread: {}", muster_host::runtime::limits::describe(.0))]
     Thread(#[source] io::Error),
     /// Another worker of this name is connected to the parent.
     #[error("another worker of this name is connected to the parent")]

@@ -1,5 +1,5 @@
 //! Detects what a worker needs to know about its host and its batch job: CPUs, features, disks and
-//! the remaining time. Its cores and memory come from [`muster_transport::host`].
+//! the remaining time. Its cores and memory come from [`muster_host::host`].
 
 mod batch_program;
 mod cpus;
@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
+use muster_host::clock::wall_ms;
+use muster_host::machine::{Grant, first_number, read_output, variable};
 use muster_proto::text::quantity::parse_span;
 use muster_proto::{Resources, Span};
-use muster_transport::clock::wall_ms;
-use muster_transport::host::{Grant, first_number, read_output, variable};
 
 pub use batch_program::{SLURM_COMMANDS, real_program, without_slurm_links};
 pub use cpus::detect_topology;

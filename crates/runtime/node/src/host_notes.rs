@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use muster_host::runtime::housekeeping;
+use muster_host::runtime::stalls::Disk;
 use muster_proto::Span;
 use muster_proto::reason::NoteKind;
-use muster_transport::runtime::housekeeping;
-use muster_transport::runtime::stalls::Disk;
 
 struct HostNotes {
     /// The names, such as project names, whose registration failed because the catalog has no

@@ -2,8 +2,8 @@
 
 use std::io;
 
+use muster_host::runtime::{Runtime, limits};
 use muster_proto::diagnostic::Diagnostic;
-use muster_transport::runtime::{Runtime, limits};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Creates a runtime on the calling thread.

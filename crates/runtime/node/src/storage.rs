@@ -26,6 +26,8 @@ use std::{fmt, io};
 use directory::Directory;
 use ledger::Ledger;
 use muster_foreman::WriteRequest;
+use muster_host::runtime::ThreadPool;
+use muster_host::runtime::stalls::Disk;
 use muster_proto::task::{DataPlace, FileRef};
 use muster_proto::wire::{
     DataUnavailable, FileVersion, FileWrite, StorageCheck, StorageKind, WriteFailure,
@@ -33,8 +35,6 @@ use muster_proto::wire::{
 use muster_proto::{Digest, RelPath};
 use muster_store::ContentStore;
 use muster_store::content::FileUse;
-use muster_transport::runtime::ThreadPool;
-use muster_transport::runtime::stalls::Disk;
 use rustix::fs::Mode;
 use serde::{Deserialize, Serialize};
 

@@ -22,10 +22,10 @@ use std::io;
 use std::sync::Arc;
 
 use muster_executor::{ForkServer, ToSupervisor};
+use muster_host::runtime::ThreadPool;
+use muster_host::tasks::Tasks;
 use muster_proto::wire::{OutputChunk, OutputUnavailable};
 use muster_transfer::StoreHandle;
-use muster_transport::runtime::ThreadPool;
-use muster_transport::tasks::Tasks;
 use muster_worker::{ExecutionId, OutputRead, RunnerCommand, RunnerEvent, StartExecution};
 use tokio::sync::mpsc;
 

@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_host::tasks::BoxFuture;
 use muster_proto::machine::FetchResult;
 use muster_proto::task::FileRef;
 use muster_proto::wire::bulk::{ABSENT, BulkRequest, PUSHED};
 use muster_proto::{Digest, Peer, Role};
 use muster_store::content::HashTree;
 use muster_transport::endpoint::{Link, RateLimiter};
-use muster_transport::tasks::BoxFuture;
 use quinn::{RecvStream, SendStream};
 use tokio::time::sleep;
 

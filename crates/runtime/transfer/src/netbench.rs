@@ -13,17 +13,17 @@ use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::thread;
 
+use muster_host::clock::{Clock, cpu_seconds};
+use muster_host::runtime::Runtime;
+use muster_host::tasks::Tasks;
 use muster_proto::machine::{FetchResult, Urgency};
 use muster_proto::task::FileRef;
 use muster_proto::{LinkId, Peer, Role, Time};
 use muster_store::{ContentError, ContentStore, HostShare, StoreOwner};
-use muster_transport::clock::{Clock, cpu_seconds};
 use muster_transport::endpoint::{
     CloseReason, DialError, EndpointError, Link, LinkKind, dial, listen,
 };
 use muster_transport::identity::{Authority, Credentials, IdentityError};
-use muster_transport::runtime::Runtime;
-use muster_transport::tasks::Tasks;
 
 use crate::fetch::fetch;
 use crate::fetch_queue::FetchQueue;

@@ -7,11 +7,11 @@ use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
+use muster_host::runtime::DropOn;
 use muster_proto::Digest;
 use muster_proto::task::FileRef;
 use muster_store::content::Upload;
 use muster_store::{ContentError, ContentStore};
-use muster_transport::runtime::DropOn;
 
 use crate::RefusalReason;
 use crate::store_handle::{StoreResult, store_result};

@@ -10,12 +10,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_host::tasks::{BoxFuture, Tasks};
 use muster_proto::wire::CloseCode;
 use muster_transport::endpoint::{
     Carrier, FAST_BYTES_PER_S, Link, dial_parallel, transfer_threads,
 };
 use muster_transport::identity::Credentials;
-use muster_transport::tasks::{BoxFuture, Tasks};
 use tokio::time::{Instant, sleep};
 
 use crate::serve::serve;

@@ -10,6 +10,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_host::runtime::DropOn;
+use muster_host::tasks::BoxFuture;
 use muster_proto::limits::PEER_FETCH_BYTES_MIN;
 use muster_proto::machine::FetchResult;
 use muster_proto::task::FileRef;
@@ -18,8 +20,6 @@ use muster_proto::{Digest, Peer, Role};
 use muster_store::content::{HashTree, Partial, PartsReader};
 use muster_store::{ContentError, FetchClaim};
 use muster_transport::endpoint::Link;
-use muster_transport::runtime::DropOn;
-use muster_transport::tasks::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 

@@ -26,10 +26,10 @@ use super::parts::{self, IncomingParts};
 use super::serve::serve;
 use super::store_handle::StoreHandle;
 use super::stream::{self, TransferError};
-use muster_transport::clock::Clock;
+use muster_host::clock::Clock;
+use muster_host::tasks::Tasks;
 use muster_transport::endpoint::{Link, LinkKind, Listener, dial_parallel, listen};
 use muster_transport::identity::Credentials;
-use muster_transport::tasks::Tasks;
 
 /// A worker's state for exchanging files with the other workers of its site.
 #[derive(Debug)]

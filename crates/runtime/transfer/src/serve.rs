@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use muster_host::tasks::{BoxFuture, Tasks};
 use muster_proto::limits::OUTPUT_BYTES_MAX;
 use muster_proto::machine::StoreEvent;
 use muster_proto::task::FileRef;
@@ -18,7 +19,6 @@ use muster_proto::wire::bulk::{
 use muster_proto::{Digest, Peer, Role};
 use muster_store::content::Upload;
 use muster_transport::endpoint::{CloseReason, Link, RateLimiter, SendCredit, on_transfer_thread};
-use muster_transport::tasks::{BoxFuture, Tasks};
 use quinn::{RecvStream, SendStream};
 use tokio::time::sleep;
 

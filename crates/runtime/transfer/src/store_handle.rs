@@ -17,12 +17,12 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::{io, thread};
 
+use muster_host::clock::wall_ms;
+use muster_host::runtime::{DropOn, limits, spawn_blocking};
 use muster_proto::machine::StoreEvent;
 use muster_proto::{Digest, Peer};
 use muster_store::content::{Availability, FileUse, HashTree};
 use muster_store::{ContentError, ContentStore, FetchClaim, HostShare, ShareResult};
-use muster_transport::clock::wall_ms;
-use muster_transport::runtime::{DropOn, limits, spawn_blocking};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use self::jobs::{Job, run_jobs};

@@ -8,9 +8,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use muster_host::runtime::stalls::Disk;
+use muster_host::runtime::{DropOn, ThreadPool, limits};
 use muster_store::ContentError;
-use muster_transport::runtime::stalls::Disk;
-use muster_transport::runtime::{DropOn, ThreadPool, limits};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 

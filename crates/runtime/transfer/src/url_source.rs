@@ -12,6 +12,7 @@ use std::process::ChildStdout;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use muster_host::tasks::BoxFuture;
 use muster_proto::limits::URL_BYTES_MAX;
 use muster_proto::machine::FetchResult;
 use muster_proto::wire::bulk::{
@@ -21,7 +22,6 @@ use muster_proto::{Digest, Peer, SourceUrl};
 use muster_store::ContentError;
 use muster_store::content::ProofInterleaver;
 use muster_transport::endpoint::Link;
-use muster_transport::tasks::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::ConnectionPool;

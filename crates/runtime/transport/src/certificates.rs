@@ -16,12 +16,12 @@ use muster_proto::{Peer, Role};
 use tokio::time::{sleep, timeout};
 
 use crate::Backoff;
-use crate::clock::wall_ms;
 use crate::endpoint::certificate_requests::{ask_any, connect};
 use crate::endpoint::{CloseReason, DialError};
 use crate::identity::requests::{Applicant, issued_ms, trusted_by_token};
 use crate::identity::{Credentials, IdentityError, Token};
-use crate::tasks::BoxFuture;
+use muster_host::clock::wall_ms;
+use muster_host::tasks::BoxFuture;
 
 /// Joins a federation with an invitation: generates a key and requests a certificate from
 /// `addresses` in turn. `role` is the expected role, and `name` is used if the invitation specifies

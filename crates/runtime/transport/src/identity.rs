@@ -454,7 +454,8 @@ fn self_signed(
 /// Returns the common parameters of a certificate for `subject`, valid from `CLOCK_SLACK` ago until
 /// `lifetime` from now.
 fn certificate_params(subject: &str, lifetime: Duration) -> CertificateParams {
-    let now = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(crate::clock::wall_ms());
+    let now =
+        rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(muster_host::clock::wall_ms());
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, subject);

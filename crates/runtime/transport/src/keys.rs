@@ -15,7 +15,7 @@ use muster_proto::served_people::OWNER;
 use muster_proto::{Peer, Role};
 
 use crate::identity::{Authority, Credentials, IdentityError};
-use crate::runtime::{Runtime, limits};
+use muster_host::runtime::{Runtime, limits};
 
 pub(crate) use joined_host::account_dir;
 pub use joined_host::{JoinedHost, KnownReplicas, confirm_role, join_host, role_joined_with};

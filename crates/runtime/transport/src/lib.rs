@@ -2,8 +2,7 @@
 //! streams.
 //!
 //! [`identity`] creates and reads the certificates that identify processes. [`endpoint`] listens
-//! and dials. [`frames`] reads the frames of a control connection, and [`outbox`] writes them. Only
-//! [`clock`] reads clocks, and only [`tasks`] spawns asynchronous tasks.
+//! and dials. [`frames`] reads the frames of a control connection, and [`outbox`] writes them.
 //!
 //! # Terms
 //!
@@ -31,16 +30,11 @@
 pub mod backoff;
 pub mod catalog;
 pub mod certificates;
-pub mod clock;
 pub mod endpoint;
 pub mod frames;
-pub mod host;
 pub mod identity;
 pub mod keys;
-pub mod memory;
 pub mod outbox;
 pub mod route;
-pub mod runtime;
-pub mod tasks;
 
 pub use backoff::Backoff;

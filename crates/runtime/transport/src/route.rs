@@ -22,8 +22,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::identity::Credentials;
-use crate::runtime::key_files;
-use crate::tasks::BoxFuture;
+use muster_host::runtime::key_files;
+use muster_host::tasks::BoxFuture;
 
 /// A daemon at the other end of a tunnel.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,9 +3,9 @@
 
 use std::path::Path;
 
+use muster_host::machine::host_name;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::peer::is_name;
-use muster_transport::host::host_name;
 use muster_transport::identity::{IdentityError, Token};
 use muster_transport::keys::{JoinedHost, join_host};
 

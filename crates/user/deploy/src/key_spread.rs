@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_host::tasks::Tasks;
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Pattern, Value};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::{Digest, Peer, Role};
@@ -19,7 +20,6 @@ use muster_transport::catalog::CatalogClient;
 use muster_transport::catalog::addresses::resolve;
 use muster_transport::endpoint::trust_exchange::push_trust_list;
 use muster_transport::identity::{Authority, Credentials, JoinedMember};
-use muster_transport::tasks::Tasks;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 

@@ -5,10 +5,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use muster_host::clock::wall_ms;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_session::FileError;
 use muster_study::dirs;
-use muster_transport::clock::wall_ms;
 use muster_transport::keys::JoinedHost;
 
 use crate::notice::{Notice, notify};

@@ -171,7 +171,7 @@ fn ssh_pools_dir() -> Option<PathBuf> {
 /// gets a separate directory.
 pub fn batch_job_state_dir(base: &Path) -> PathBuf {
     dirs::user_subdirectory(base)
-        .with_extension(format!("jobs-{}", muster_transport::host::host_name()))
+        .with_extension(format!("jobs-{}", muster_host::machine::host_name()))
 }
 
 fn parse_path(text: &str) -> Result<PathBuf, String> {

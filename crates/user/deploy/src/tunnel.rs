@@ -43,12 +43,12 @@ use crate::step::Step;
 use crate::waiting::wait_for;
 
 pub use legacy::use_port_forward;
+use muster_host::clock::wall_ms;
 use muster_node::daemon::DaemonError;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::reason::NoteKind;
 use muster_session::connect::find_master::MasterLocation;
-use muster_transport::clock::wall_ms;
 
 /// Returns the installed tunnel service for a site, if there is one.
 pub fn find(site: &str) -> Option<ServiceDefinition> {

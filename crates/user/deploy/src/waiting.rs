@@ -4,9 +4,9 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
+use muster_host::clock::Clock;
+use muster_host::runtime::limits::spawn_thread;
 use muster_proto::Span;
-use muster_transport::clock::Clock;
-use muster_transport::runtime::limits::spawn_thread;
 
 use crate::notice::{Notice, notify};
 

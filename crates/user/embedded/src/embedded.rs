@@ -14,12 +14,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_host::tasks::Tasks;
 use muster_proto::diagnostic::Diagnostic;
 use muster_proto::{Peer, Role};
 use muster_session::{Client, ClientError, ClientOptions, ShareDir};
 use muster_store::HostShare;
 use muster_transport::identity::{Authority, IdentityError};
-use muster_transport::tasks::Tasks;
 use tokio::sync::{Notify, watch};
 
 mod catalog;
@@ -80,7 +80,7 @@ pub enum EmbeddedError {
     /// A child process cannot be started.
     #[error(
         "the embedded federation cannot start: cannot start {name}: {}",
-        muster_transport::runtime::limits::describe(source)
+        muster_host::runtime::limits::describe(source)
     )]
     Spawn {
         /// The child's name.

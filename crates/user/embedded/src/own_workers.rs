@@ -1,8 +1,8 @@
 //! Checks that `--exclude` does not rule out all the local workers that a command starts.
 
+use muster_host::machine::host_name;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_proto::fit::names_host;
-use muster_transport::host::host_name;
 
 use crate::embedded::{HOME_SITE, site_name, worker_name};
 

@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use muster_host::clock::Clock;
 use muster_proto::Time;
-use muster_transport::clock::Clock;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use muster_host::clock::wall_ms;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::load_history::LoadHistory;
@@ -16,7 +17,6 @@ use muster_proto::wire::Overview;
 use muster_report::live::LiveProject;
 use muster_session::connect::find_master::{CONNECT_TIMEOUT, MasterLocation};
 use muster_session::{Client, ClientError};
-use muster_transport::clock::wall_ms;
 use tokio::time::timeout;
 
 use crate::poll::Poll;

@@ -2,9 +2,9 @@
 
 use std::sync::Mutex;
 
+use muster_host::clock::Clock;
 use muster_proto::Span;
 use muster_store::helper_threads::{extend_budget, in_parallel};
-use muster_transport::clock::Clock;
 
 /// Applies `work` to all items, and returns the results in order.
 ///

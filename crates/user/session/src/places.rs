@@ -20,6 +20,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use muster_host::clock::wall_ms;
 use muster_proto::outcome::OutputModes;
 use muster_proto::task::{FileAttributes, FileRef};
 use muster_proto::task_set::TaskRange;
@@ -28,7 +29,6 @@ use muster_study::digest::truncate_digest;
 use muster_study::dirs;
 use muster_study::file_time::{FileTime, file_system_time};
 use muster_study::records::deliveries::{Delivery, DeliveryFinder};
-use muster_transport::clock::wall_ms;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
 
 use origin::{FileAtSubmit, TaskOrigin};

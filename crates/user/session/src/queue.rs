@@ -29,9 +29,9 @@ use std::io;
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 
+use muster_host::runtime::Runtime;
 use muster_plan::library::TaskInputs;
 use muster_transport::identity::Credentials;
-use muster_transport::runtime::Runtime;
 
 use crate::scratch::Scratch;
 

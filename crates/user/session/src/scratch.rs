@@ -6,10 +6,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use muster_host::clock::wall_ms;
 use muster_proto::diagnostic::CommandError;
 use muster_store::DirLock;
 use muster_study::dirs;
-use muster_transport::clock::wall_ms;
 
 use crate::FileError;
 

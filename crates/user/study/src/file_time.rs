@@ -15,7 +15,7 @@ pub fn file_system_time(dir: &Path) -> FileTime {
     let probe = File::open(existing).and_then(muster_store::create_probe_file);
     probe
         .and_then(|file| Ok(change_time(&rustix::fs::fstat(file)?)))
-        .unwrap_or_else(|_| end_of_ms(muster_transport::clock::wall_ms()))
+        .unwrap_or_else(|_| end_of_ms(muster_host::clock::wall_ms()))
 }
 
 /// Returns the last instant of a millisecond since 1970.

@@ -10,7 +10,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use muster_transport::clock::wall_ms;
+use muster_host::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 
 use crate::dirs;

@@ -5,10 +5,10 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
+use muster_host::runtime::spawn_blocking;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::Outcome;
 use muster_session::FileError;
-use muster_transport::runtime::spawn_blocking;
 use muster_workflow::replica_exchange::{Exchange, RoundTask};
 
 use super::Demo;

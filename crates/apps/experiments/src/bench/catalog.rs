@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_embedded::embedded::EmbeddedCatalog;
+use muster_host::clock::Clock;
+use muster_host::tasks::Tasks;
 use muster_node::runtime::runtime;
 use muster_proto::catalog::{
     CatalogCommand, Filter, Freshness, Key, KeyKind, Pattern, Project, Value,
@@ -16,8 +18,6 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::{Epoch, Peer, Role, Span};
 use muster_session::scratch::{Cleanup, command_scratch};
 use muster_transport::catalog::CatalogClient;
-use muster_transport::clock::Clock;
-use muster_transport::tasks::Tasks;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::time::sleep;

@@ -13,13 +13,13 @@ use std::{env, io, thread};
 
 use clap::Args;
 use muster_embedded::embedded::{EmbeddedFederation, FederationPlan};
+use muster_host::clock::Clock;
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::{Argv, Command, Policy, TaskBody, Template};
 use muster_proto::{Resources, TaskId};
 use muster_session::scratch::{Cleanup, command_scratch};
 use muster_session::{Client, FileError, MasterUse, OutcomeWatch};
-use muster_transport::clock::Clock;
 use serde::Serialize;
 
 use crate::cpu_time;

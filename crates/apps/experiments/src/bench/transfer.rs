@@ -112,7 +112,7 @@ pub fn run(args: &TransferArgs) -> Result<(), CommandError> {
 
 fn measure(args: &TransferArgs) -> Result<TransferResults, CommandError> {
     // Use the same allocator settings as a daemon.
-    muster_transport::memory::return_large_buffers();
+    muster_host::memory::return_large_buffers();
     let conditions = args.conditions();
     let lengths = vec![args.bytes; args.files as usize];
     let bytes = args.bytes * u64::from(args.files);

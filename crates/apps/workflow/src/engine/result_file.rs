@@ -5,10 +5,10 @@ use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use muster_host::clock::wall_ms;
 use muster_proto::text::escape::escape_control;
 use muster_session::FileError;
 use muster_study::result_sources::ResultSources;
-use muster_transport::clock::wall_ms;
 
 use crate::engine::Reporter;
 

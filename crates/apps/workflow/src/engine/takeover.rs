@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use muster_host::clock::Clock;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_session::connect::find_master::{CONNECT_TIMEOUT, MasterLocation};
 use muster_session::{Client, Relocation};
-use muster_transport::clock::Clock;
 
 /// Connects to the master. It waits for a takeover only if the catalog is replicated, because no
 /// takeover is possible otherwise.

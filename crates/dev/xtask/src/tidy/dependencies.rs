@@ -16,7 +16,7 @@ pub const PURE: [&str; 10] = [
 const ROLES: [&str; 4] = ["master", "foreman", "worker", "catalog"];
 
 /// Workspace crates that do IO. No pure crate may depend on them.
-const IMPURE: [&str; 18] = [
+const IMPURE: [&str; 19] = [
     "muster-deploy",
     "muster-experiments",
     "muster-workflow",
@@ -24,6 +24,7 @@ const IMPURE: [&str; 18] = [
     "muster-slurm",
     "muster-capi",
     "muster-store",
+    "muster-host",
     "muster-transport",
     "muster-transfer",
     "muster-executor",
@@ -42,11 +43,12 @@ const EXTERNAL_IO_CRATES: [&str; 4] = ["tokio", "quinn", "mio", "socket2"];
 
 /// Async crates that only the packages in `ASYNC_ALLOWED` may depend on directly.
 const ASYNC: [&str; 2] = ["tokio", "quinn"];
-const ASYNC_ALLOWED: [&str; 15] = [
+const ASYNC_ALLOWED: [&str; 16] = [
     "muster-deploy",
     "muster-experiments",
     "muster-monitor",
     "muster-slurm",
+    "muster-host",
     "muster-transport",
     "muster-transfer",
     "muster-node",
@@ -61,7 +63,7 @@ const ASYNC_ALLOWED: [&str; 15] = [
 ];
 
 /// Pairs of a package and a crate that it must not link, even transitively.
-const UNLINKED: [(&str, &str); 8] = [
+const UNLINKED: [(&str, &str); 9] = [
     ("muster-workflow", "clap"),
     ("muster-workflow", "muster-sim"),
     ("muster-session", "muster-executor"),
@@ -70,6 +72,7 @@ const UNLINKED: [(&str, &str); 8] = [
     ("muster-monitor", "muster-sim"),
     ("muster-node", "muster-session"),
     ("muster-slurm", "muster-report"),
+    ("muster-study", "quinn"),
 ];
 
 /// The workspace packages and their resolved dependency graph.

@@ -10,6 +10,7 @@ use clap::Args;
 use muster_deploy::cluster::reserves::warn_of_unreachable_sites;
 use muster_deploy::foreman_dir::foreman_dir;
 use muster_deploy::pool_link::connect;
+use muster_host::clock::wall_ms;
 use muster_node::site_rules::drains;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::reason::NoteKind;
@@ -18,7 +19,6 @@ use muster_proto::{MasterId, Role};
 use muster_session::connect::joined;
 use muster_session::{Client, FileError};
 use muster_study::dirs;
-use muster_transport::clock::wall_ms;
 
 use crate::args::MasterAddressArgs;
 use crate::args::values::parse_name;

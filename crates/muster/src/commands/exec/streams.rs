@@ -5,10 +5,10 @@ use std::io::{self, IsTerminal as _};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 
+use muster_host::runtime::{BlockingTask, spawn_blocking};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
 use muster_session::FileError;
-use muster_transport::runtime::{BlockingTask, spawn_blocking};
 use rustix::fs::{CWD, FileType, Mode, OFlags, mkfifoat};
 
 /// The paths that the task opens as its standard streams.

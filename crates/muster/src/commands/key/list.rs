@@ -1,13 +1,13 @@
 //! `muster key list`: shows the federation's members and unused invitations.
 
 use clap::Args;
+use muster_host::clock::wall_ms;
 use muster_proto::certificates::RENEWABLE_MS;
 use muster_proto::certificates::life_cycle::WARNING_MS;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_control;
 use muster_report::text_table::Align::Left;
 use muster_report::text_table::TextTable;
-use muster_transport::clock::wall_ms;
 use muster_transport::identity::{Authority, JoinedMember};
 use serde_json::json;
 

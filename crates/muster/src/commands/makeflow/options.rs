@@ -194,10 +194,10 @@ impl MakeflowArgs {
             local_cores: self
                 .place
                 .local_cores
-                .map_or(muster_transport::host::cores().into(), |cores| cores as u64),
+                .map_or(muster_host::machine::cores().into(), |cores| cores as u64),
             local_memory: self
                 .local_memory
-                .unwrap_or_else(|| muster_transport::host::memory_bytes() >> 20),
+                .unwrap_or_else(|| muster_host::machine::memory_bytes() >> 20),
         })
     }
 

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::select_ok;
+use muster_host::clock::wall_ms;
 use muster_proto::Role;
 use muster_proto::wire::{CatalogCancel, CloseCode, Frame};
 use muster_transport::catalog::addresses::resolve;
-use muster_transport::clock::wall_ms;
 use muster_transport::endpoint::{Carrier, CloseReason, LinkKind, dial};
 use muster_transport::frames::{LinkSide, exchange_hello};
 use muster_transport::identity::Credentials;

@@ -2,6 +2,7 @@
 //! workers.
 
 use clap::Args;
+use muster_host::clock::wall_ms;
 use muster_node::pools::PoolDir;
 use muster_pool::{Definition, Desired, Job, JobState, JobTime, Pool};
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -11,7 +12,6 @@ use muster_report::amounts;
 use muster_report::escape::escape_control;
 use muster_report::text_table::Align::{Left, Right};
 use muster_report::text_table::TextTable;
-use muster_transport::clock::wall_ms;
 use serde_json::{Value, json};
 
 use super::{PoolArgs, SiteArgs, note_missing_foreman, read};

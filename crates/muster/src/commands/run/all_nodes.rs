@@ -14,6 +14,7 @@ use std::time::Duration;
 use std::{env, io};
 
 use muster_embedded::embedded::{EmbeddedFederation, FederationPlan, site_name};
+use muster_host::clock::Clock;
 use muster_node::daemon::DaemonError;
 use muster_node::host::Pinning;
 use muster_plan::ensemble::Ensemble;
@@ -23,7 +24,6 @@ use muster_session::scratch::{Cleanup, Scratch};
 use muster_session::{Client, FileError};
 use muster_study::dirs;
 use muster_transport::catalog::addresses::{addresses_for_nodes, wildcard_address};
-use muster_transport::clock::Clock;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::{sleep, timeout};
 

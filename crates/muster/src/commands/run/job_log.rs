@@ -13,6 +13,7 @@ use std::io::{self, BufRead, BufReader, Read as _, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use muster_host::clock::wall_ms;
 use muster_plan::arguments::plain_text;
 use muster_plan::ensemble::{Ensemble, EnsembleTask};
 use muster_proto::earlier_work::Resumed;
@@ -21,7 +22,6 @@ use muster_proto::outcome::{Failure, OutcomeKind};
 use muster_session::FileError;
 use muster_session::run::{DeliveredTask, LoggedEnds};
 use muster_study::dirs;
-use muster_transport::clock::wall_ms;
 
 use crate::output::shell_quote;
 

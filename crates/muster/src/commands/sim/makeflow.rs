@@ -47,7 +47,7 @@ pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
         read_workflow(&args.file, &Language::default(), &default_log(&args.file))?;
     let times = rule_run_times(args, &makeflow)?;
     let forecast = Forecast::new(&makeflow, &graph, &times);
-    let jobs = args.jobs.unwrap_or(muster_transport::host::cores() as usize).max(1);
+    let jobs = args.jobs.unwrap_or(muster_host::machine::cores() as usize).max(1);
     let makespan = forecast.duration_us(jobs);
     let (critical_path, critical_path_time) = forecast.critical_path();
     let best_jobs = forecast.best_jobs();

@@ -23,6 +23,7 @@ use muster_experiments::role_costs::measure_slow_master;
 use muster_experiments::{
     SimError, calibrate, real_run, simulate_scenario, site_run, workload_files,
 };
+use muster_host::clock::Clock;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_session::FileError;
 use muster_session::scratch::{Cleanup, Scratch, command_scratch};
@@ -31,7 +32,6 @@ use muster_sim::scenario::{ParsedJob, Scenario};
 use muster_sim::validation::limit_cases::{LimitCase, MANY_WORKERS, real_tasks};
 use muster_sim::validation::site_cases::SiteCase;
 use muster_sim::validation::{HostParameters, Model, Workload, WorkloadKind};
-use muster_transport::clock::Clock;
 use serde_json::json;
 
 use super::from::{read_log, scenario_of};

@@ -18,12 +18,12 @@ use muster_deploy::remote_site::{SiteError, SiteRecord};
 use muster_deploy::services::Manager;
 use muster_deploy::step::Step;
 use muster_deploy::{private_file, tunnel};
+use muster_host::clock::wall_ms;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::copies::CopyRequest;
 use muster_proto::{Role, Span};
 use muster_session::connect::find_master::projects_here;
 use muster_study::dirs;
-use muster_transport::clock::wall_ms;
 use muster_transport::identity::{Authority, Invitation};
 use muster_transport::route::RouteSettings;
 

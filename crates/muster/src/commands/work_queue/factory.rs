@@ -11,6 +11,7 @@ use std::time::Duration;
 use clap::{Args, Parser as _};
 use muster_deploy::options::kubernetes::KubernetesOptions;
 use muster_deploy::options::program::ProgramOptions;
+use muster_host::clock::Clock;
 use muster_node::daemon::DaemonError;
 use muster_plan::task_options::values::parse_resource;
 use muster_pool::BatchSystem;
@@ -18,7 +19,6 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::escape::escape_control;
 use muster_session::FileError;
 use muster_session::connect::find_master::CONNECT_TIMEOUT;
-use muster_transport::clock::Clock;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe::Receiver;
 

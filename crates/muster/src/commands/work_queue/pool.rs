@@ -11,6 +11,9 @@ use std::thread;
 use std::time::Duration;
 
 use muster_deploy::pool_link::{ClientLink, connect};
+use muster_host::clock::wall_ms;
+use muster_host::runtime::limits::spawn_thread;
+use muster_host::tasks::Tasks;
 use muster_node::pools::{
     PoolDir, PoolParent, keep_pools, pool_variables, program_sha256, serve_program,
 };
@@ -24,9 +27,6 @@ use muster_session::FileError;
 use muster_session::scratch::{Cleanup, Scratch};
 use muster_study::dirs;
 use muster_transport::catalog::addresses::{advertised_addresses, wildcard_address};
-use muster_transport::clock::wall_ms;
-use muster_transport::runtime::limits::spawn_thread;
-use muster_transport::tasks::Tasks;
 use muster_workflow::engine::OPTIONS_RESOURCE;
 use tokio::net::TcpListener;
 
@@ -185,7 +185,7 @@ fn add_local_settings(
         return pool;
     }
     if args.sizes.cores == 0 {
-        pool.cores_milli = Some(muster_transport::host::cores().saturating_mul(1_000));
+        pool.cores_milli = Some(muster_host::machine::cores().saturating_mul(1_000));
     }
     if let Some(tasks_per_worker) =
         args.sizes.tasks_per_worker.filter(|tasks_per_worker| *tasks_per_worker > 0)

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
+use muster_host::runtime::limits::spawn_thread;
 use muster_node::daemon::ParentSource;
 use muster_node::driver::Parent;
 use muster_proto::Role;
 use muster_session::connect::find_master::MasterLocation;
 use muster_transport::keys::block_on;
-use muster_transport::runtime::limits::spawn_thread;
 use tokio::sync::watch;
 
 /// Resolves the project `name` once a second in a background thread, and returns a source of its

@@ -4,10 +4,10 @@
 use std::time::Duration;
 use std::{fs, thread};
 
+use muster_host::clock::Clock;
+use muster_host::runtime::limits::spawn_thread;
 use muster_node::host::ask_job_time_left;
 use muster_proto::{Span, Time};
-use muster_transport::clock::Clock;
-use muster_transport::runtime::limits::spawn_thread;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use tokio::sync::watch;
 

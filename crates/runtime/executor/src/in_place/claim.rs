@@ -271,7 +271,7 @@ impl AttemptClaim {
             Mode::empty(),
         )?;
         let oldest_s =
-            (muster_transport::clock::wall_ms() / 1_000).saturating_sub(RETRY_ENTRY_AGE_MAX_S);
+            (muster_host::clock::wall_ms() / 1_000).saturating_sub(RETRY_ENTRY_AGE_MAX_S);
         for entry in rustix::fs::Dir::read_from(&dir)?.flatten() {
             if rustix::fs::statat(&dir, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW)
                 .is_ok_and(|stat| (stat.st_mtime as u64) < oldest_s)

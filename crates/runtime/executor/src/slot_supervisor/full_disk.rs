@@ -7,9 +7,9 @@
 
 use std::io;
 
+use muster_host::clock::wall_ms;
 use muster_proto::Time;
 use muster_proto::space::DiskSpace;
-use muster_transport::clock::wall_ms;
 use rustix::io::Errno;
 
 use super::SlotSupervisor;

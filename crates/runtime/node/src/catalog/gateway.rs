@@ -34,7 +34,7 @@ use tokio::time::timeout;
 
 use self::expression::Expression;
 use super::replica::LocalReplicaRequest;
-use muster_transport::tasks::Tasks;
+use muster_host::tasks::Tasks;
 
 #[derive(Debug)]
 pub struct Gateway {

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use muster_catalog::{CatalogReplica, ReplicaInput};
+use muster_host::tasks::Tasks;
 use muster_proto::catalog::raft::Message;
 use muster_proto::catalog::{Member, NodeId};
 use muster_proto::wire::{CatalogCancel, CatalogRequest, CloseCode, Frame, ReplicaHello};
@@ -20,7 +21,6 @@ use muster_transport::endpoint::{Link, LinkKind, Listener};
 use muster_transport::frames::{FrameReader, LinkSide, exchange_hello};
 use muster_transport::identity::Credentials;
 use muster_transport::outbox::{self, LinkOutbox};
-use muster_transport::tasks::Tasks;
 use quinn::SendStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;

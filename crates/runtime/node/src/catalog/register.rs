@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
+use muster_host::runtime::next_tick;
 use muster_proto::catalog::{CatalogCommand, Freshness, Key, ProjectClaim, Refusal, Value};
 use muster_proto::{Epoch, Span};
 use muster_transport::catalog::{CatalogClient, CatalogError};
-use muster_transport::runtime::next_tick;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
@@ -243,7 +243,7 @@ async fn wait_for_change(values: &mut watch::Receiver<Value>, delay: Duration) -
     // Renew at the next tick of the process's shared periodic timer, so that renewals share a
     // wake-up and a packet with other periodic work.
     let deadline = if delay == RENEW_INTERVAL {
-        muster_transport::runtime::next_slow_tick()
+        muster_host::runtime::next_slow_tick()
     } else {
         tokio::time::Instant::now() + delay
     };

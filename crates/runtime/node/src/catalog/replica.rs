@@ -14,6 +14,8 @@ use std::time::Duration;
 use muster_catalog::{
     CatalogReplica, HaltReason, IncomingRequest, ReplicaInput, ReplicaOutput, RequestId,
 };
+use muster_host::clock::Clock;
+use muster_host::tasks::Tasks;
 use muster_proto::catalog::raft::Message;
 use muster_proto::catalog::{Freshness, NodeId, RequestError, Response};
 use muster_proto::limits::INPUTS_PER_TURN_MAX;
@@ -22,11 +24,9 @@ use muster_proto::wire::{
     Addresses, CatalogOperation, CatalogRequest, CatalogResponse, CloseCode, Frame, RaftMessage,
 };
 use muster_proto::{Lsn, Peer, Span, Time};
-use muster_transport::clock::Clock;
 use muster_transport::endpoint::Listener;
 use muster_transport::identity::Credentials;
 use muster_transport::outbox::LinkOutbox;
-use muster_transport::tasks::Tasks;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
@@ -359,7 +359,7 @@ impl Replica {
             seen_from: address.ip().to_canonical().to_string(),
             catalog: Vec::new(),
             round_trip: self.catalog.round_trip(),
-            wall_ms: muster_transport::clock::wall_ms(),
+            wall_ms: muster_host::clock::wall_ms(),
         };
         // The push cannot fail, because the outbox is still empty.
         client.outbox.push(&addresses.into()).ok();

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use muster_host::clock::Clock;
 use muster_proto::catalog::{Filter, Freshness, Item, KeyKind, Pattern};
 use muster_transport::Backoff;
 use muster_transport::catalog::{CatalogClient, CatalogError};
-use muster_transport::clock::Clock;
 use tokio::sync::watch;
 use tokio::time::sleep;
 

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_catalog::{CatalogRecord, CatalogReplica, Config, HaltReason, InitialRole, NewStorage};
+use muster_host::clock::Clock;
+use muster_host::tasks::Tasks;
 use muster_proto::catalog::{
     Filter, Freshness, KeyKind, Member, MembershipChange, NodeId, Pattern, Value,
 };
@@ -13,11 +15,9 @@ use muster_transport::catalog::addresses::{
     advertised_addresses, is_own_address, resolve, wildcard_address,
 };
 use muster_transport::catalog::{CatalogClient, CatalogError};
-use muster_transport::clock::Clock;
 use muster_transport::endpoint::trust_exchange::keep_exchanging;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::keep_renewed;
-use muster_transport::tasks::Tasks;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 

@@ -102,7 +102,7 @@ impl<S: RecordedState> CompactingJournal<S> {
             let thread = thread::Builder::new().name("compaction".to_owned());
             Ok(thread.spawn(move || {
                 let compacted = compact::<S>(compaction, history_file.as_deref());
-                muster_transport::memory::release_freed();
+                muster_host::memory::release_freed();
                 compacted
             })?)
         });
@@ -193,7 +193,7 @@ fn compact<S: RecordedState>(
     // Free this second copy of the state before waiting for the disk.
     let records = state.to_encoded_records();
     drop(state);
-    muster_transport::memory::release_freed();
+    muster_host::memory::release_freed();
     if let Some(file) = history_file {
         // Sync the history file before the old records are dropped, because it will then be their
         // only trace. The daemon has added these records to the history file in the time that this

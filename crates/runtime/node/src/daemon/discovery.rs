@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_host::clock::Clock;
+use muster_host::runtime::next_tick;
+use muster_host::tasks::Tasks;
 use muster_proto::catalog::{Item, Key, KeyKind, Revision, Value};
 use muster_proto::{Peer, Role, Span, Time};
 use muster_transport::catalog::CatalogClient;
 use muster_transport::catalog::addresses::resolve;
-use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
-use muster_transport::runtime::next_tick;
-use muster_transport::tasks::Tasks;
 use muster_worker::RunnerEvent;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};

@@ -16,6 +16,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use muster_host::clock::wall_ms;
 use muster_master::{LISTED_MAX, LogEntry, LogEvent};
 use muster_proto::logs::core_times::CoreTimes;
 use muster_proto::logs::event::Event;
@@ -24,7 +25,6 @@ use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::logs::task_work::TaskWork;
 use muster_proto::wire::{PoolSize, PoolSummary};
 use muster_proto::{Lsn, RelPath, TaskId};
-use muster_transport::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 
 mod index;
@@ -537,7 +537,7 @@ mod tests {
         let (replies, _receiver) = tokio::sync::mpsc::channel(1);
         let (mut handle, thread) = EventLogHandle::start(
             Some(open()),
-            muster_transport::runtime::stalls::Disk::of(".".as_ref()),
+            muster_host::runtime::stalls::Disk::of(".".as_ref()),
             replies,
         )
         .expect("the log thread starts");

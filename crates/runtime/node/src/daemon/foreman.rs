@@ -6,14 +6,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use muster_foreman::{Foreman, ForemanConfig, ForemanInput, SiteRules, Spool};
+use muster_host::clock::Clock;
+use muster_host::tasks::Tasks;
 use muster_proto::Role;
 use muster_proto::catalog::Value;
 use muster_proto::machine::Relation;
 use muster_transfer::StoreHandle;
 use muster_transport::catalog::addresses::GivenAddress;
-use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
-use muster_transport::tasks::Tasks;
 use tokio::sync::{mpsc, watch};
 
 use super::compacting_journal::{JournalHistory, open_state};

@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use muster_foreman::{Foreman, SiteCapacity};
+use muster_host::tasks::Tasks;
 use muster_proto::Role;
 use muster_proto::catalog::{Key, KeyKind, SiteInfo, Value};
 use muster_transport::identity::Credentials;
-use muster_transport::tasks::Tasks;
 use tokio::sync::{oneshot, watch};
 
 use super::discovery::{self, CatalogSession};

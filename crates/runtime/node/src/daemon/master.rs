@@ -9,6 +9,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_host::clock::{Clock, wall_ms};
+use muster_host::machine::host_name;
+use muster_host::runtime::spawn_blocking;
+use muster_host::runtime::stalls::Disk;
 use muster_master::{DurableState, Master, MasterConfig, MasterEvent};
 use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::Relation;
@@ -18,11 +22,7 @@ use muster_standby::PrimaryConfig;
 use muster_store::ContentStore;
 use muster_transfer::StoreHandle;
 use muster_transport::catalog::addresses::advertised_addresses;
-use muster_transport::clock::{Clock, wall_ms};
-use muster_transport::host::host_name;
 use muster_transport::identity::Credentials;
-use muster_transport::runtime::spawn_blocking;
-use muster_transport::runtime::stalls::Disk;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -301,7 +301,7 @@ async fn serve(
         is_drained: Master::is_drained,
         drain_timeout: |_| DRAIN_TIMEOUT,
     };
-    let mut tasks = muster_transport::tasks::Tasks::new();
+    let mut tasks = muster_host::tasks::Tasks::new();
     if let Some(poll) = crate::host_notes::poll_tunnels(&common.state_dir) {
         tasks.spawn("tunnels", poll);
     }

@@ -50,7 +50,7 @@ pub(super) enum MasterKind {
 }
 
 impl MasterKind {
-    fn runtime(self) -> Result<muster_transport::runtime::Runtime, DaemonError> {
+    fn runtime(self) -> Result<muster_host::runtime::Runtime, DaemonError> {
         match self {
             Self::Daemon => runtime(),
             Self::Embedded => embedded_runtime(),

@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use muster_foreman::{DataRequest, ForemanInput, LocalRequest, WriteRequest};
+use muster_host::tasks::{BoxFuture, Tasks};
 use muster_proto::task::FileRef;
 use muster_proto::wire::{DataUnavailable, DataWritten, WriteFailure};
 use muster_proto::{Digest, RelPath};
 use muster_transfer::fetch::LocalSource;
-use muster_transport::tasks::{BoxFuture, Tasks};
 use tokio::sync::mpsc;
 
 use super::task_log::TaskLog;

@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
+use muster_host::machine::host_name;
 use muster_proto::limits::NAME_BYTES_MAX;
 use muster_proto::machine::{InvalidRecord, Record};
 use muster_proto::rng::mix;
@@ -16,7 +17,6 @@ use muster_proto::{Lsn, Peer, Role};
 use muster_store::journal::JOURNAL_DIR;
 use muster_store::publish::{Durability, write_file};
 use muster_store::{Journal, Limits};
-use muster_transport::host::host_name;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::{Keys, recover};
 use rustix::fs::StatVfsMountFlags;
@@ -130,7 +130,7 @@ pub(super) fn time_since_last_record(dir: &Path) -> muster_proto::Span {
     let files = std::fs::read_dir(dir.join(JOURNAL_DIR)).into_iter().flatten().flatten();
     let written = files.filter_map(|file| file.metadata().ok()?.modified().ok()).max();
     let written_ms = written.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
-    let now_ms = muster_transport::clock::wall_ms();
+    let now_ms = muster_host::clock::wall_ms();
     muster_proto::Span::millis(
         written_ms.map_or(0, |time| now_ms.saturating_sub(time.as_millis() as u64)),
     )

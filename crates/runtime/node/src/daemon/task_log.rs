@@ -8,8 +8,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 
+use muster_host::clock::wall_ms;
 use muster_proto::logs::site_task::SiteTask;
-use muster_transport::clock::wall_ms;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 
 /// Handle to the thread that writes the log.

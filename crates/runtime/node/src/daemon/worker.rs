@@ -11,6 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use muster_executor::{Confinement, ForkServer, ForkServerConfig};
+use muster_host::clock::Clock;
+use muster_host::runtime::stalls;
 use muster_proto::counted::Counted;
 use muster_proto::limits::RUNS_MAX;
 use muster_proto::machine::Relation;
@@ -20,10 +22,8 @@ use muster_store::content::SmallFiles;
 use muster_store::{ContentStore, DirLock};
 use muster_transfer::{SitePeers, StoreHandle};
 use muster_transport::catalog::addresses::GivenAddress;
-use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::recover;
-use muster_transport::runtime::stalls;
 use muster_worker::{RunnerEvent, Topology, Worker, WorkerConfig};
 use tokio::sync::{mpsc, watch};
 
@@ -366,7 +366,7 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
         let mut session = CatalogSession::default();
         let parent = options.parent.clone();
         let (parents, observer) = parent.connect(&mut session, &credentials, results.clone()).await;
-        let mut tasks = muster_transport::tasks::Tasks::new();
+        let mut tasks = muster_host::tasks::Tasks::new();
         if let Some(exits_at) = options.exits_at.clone() {
             tasks.spawn("end of the job", forward_moved_ends(exits_at, results.clone()));
         }

@@ -83,7 +83,7 @@ impl AddressBook {
             let addresses = Addresses {
                 seen_from: ip.to_string(),
                 catalog: self.catalog_for(link),
-                wall_ms: muster_transport::clock::wall_ms(),
+                wall_ms: muster_host::clock::wall_ms(),
                 ..Addresses::default()
             };
             // Ignore a full outbox, because the event loop closes a link whose peer does not read.

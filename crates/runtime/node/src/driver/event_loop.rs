@@ -23,6 +23,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
+use muster_host::clock::Clock;
+use muster_host::tasks::Tasks;
 use muster_proto::limits::{CHILDREN_MAX, INPUTS_PER_TURN_MAX};
 use muster_proto::machine::{
     FetchResult, Gate, Input, Machine, Output, Record, Relation, StoreEvent, StoreRequest, Urgency,
@@ -34,9 +36,7 @@ use muster_transfer::fetch::fetch;
 use muster_transfer::fetch_queue::{FetchBatch, FetchQueue};
 use muster_transfer::store_handle::WaitingPeer;
 use muster_transfer::{ConnectionPool, StoreHandle};
-use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
-use muster_transport::tasks::Tasks;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 

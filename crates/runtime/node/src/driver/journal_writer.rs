@@ -18,8 +18,8 @@ use std::{io, iter, mem};
 use muster_proto::machine::Record;
 use muster_proto::{Digest, Lsn};
 
+use muster_host::runtime::stalls::Disk;
 use muster_store::{ContentStore, Journal};
-use muster_transport::runtime::stalls::Disk;
 use tokio::sync::{oneshot, watch};
 
 /// Durable storage for records. Implemented by the real journal and by test doubles.

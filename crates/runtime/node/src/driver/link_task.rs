@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use muster_host::tasks::Tasks;
 use muster_proto::machine::{FetchResult, Relation};
 use muster_proto::wire::{CloseCode, Frame};
 use muster_proto::{Digest, LinkId, Peer, Role};
@@ -19,7 +20,6 @@ use muster_transport::endpoint::{CloseReason, Link, LinkKind, LinkRate};
 use muster_transport::frames::{FrameError, FrameReader, HelloError, LinkSide, exchange_hello};
 use muster_transport::identity::Credentials;
 use muster_transport::outbox::{self, LinkOutbox};
-use muster_transport::tasks::Tasks;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 

@@ -10,11 +10,11 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use muster_host::clock::Clock;
 use muster_proto::wire::copies::{CopyRequest, Reply};
 use muster_proto::wire::{CloseCode, MasterProcess};
 use muster_proto::{Peer, Role, Time};
 use muster_transfer::stream;
-use muster_transport::clock::Clock;
 use muster_transport::endpoint::Link;
 use muster_transport::identity::Credentials;
 use tokio::time::{sleep, timeout};

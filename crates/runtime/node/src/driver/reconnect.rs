@@ -9,6 +9,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_host::clock::Clock;
+use muster_host::tasks::Tasks;
 use muster_proto::machine::Relation;
 use muster_proto::wire::CloseCode;
 use muster_proto::wire::copies::CopyRequest;
@@ -16,11 +18,9 @@ use muster_proto::{Peer, Role};
 use muster_transport::backoff::{BACKOFF_MAX, Backoff};
 use muster_transport::catalog::addresses::resolve;
 use muster_transport::catalog::find_project::find_project;
-use muster_transport::clock::Clock;
 use muster_transport::endpoint::{Carrier, Link, LinkKind, answers_by_udp};
 use muster_transport::frames::LinkSide;
 use muster_transport::identity::Credentials;
-use muster_transport::tasks::Tasks;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 

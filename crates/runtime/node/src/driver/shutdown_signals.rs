@@ -6,7 +6,7 @@ use std::task::Poll;
 use std::time::Duration;
 use std::{fs, io, thread};
 
-use muster_transport::runtime::spawn_long;
+use muster_host::runtime::spawn_long;
 use rustix::process::Signal;
 use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
 use tokio::sync::oneshot;
@@ -28,7 +28,7 @@ pub fn listen_for_shutdown() -> io::Result<Pin<Box<dyn Future<Output = ()> + Sen
     let ignored = ignored_signals(&status);
     // The PBS batch system can only signal a whole job, including the worker's tasks. Muster
     // therefore stops a worker under PBS with SIGURG, which tasks ignore.
-    let pbs_signal = muster_transport::host::variable("PBS_JOBID").map(|_| Signal::URG);
+    let pbs_signal = muster_host::machine::variable("PBS_JOBID").map(|_| Signal::URG);
     let signals = SHUTDOWN_SIGNALS.into_iter().chain(pbs_signal).map(Signal::as_raw);
     let signals = signals.filter(|number| ignored & (1 << (number - 1)) == 0);
     let signals = signals.map(|number| Ok((number, signal(SignalKind::from_raw(number))?)));

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use muster_host::runtime::stalls::{self, Disk};
 use muster_proto::space::DiskStalls;
 use muster_proto::{Span, Time};
-use muster_transport::runtime::stalls::{self, Disk};
 use tokio::sync::watch;
 
 use super::journal_writer::JournalWriter;

@@ -3,14 +3,14 @@
 
 use std::fs;
 
+use muster_host::clock::wall_ms;
+use muster_host::runtime::stalls;
 use muster_proto::reason::{NoteKind, OmittedItems, Sentence};
 use muster_proto::wire::{Answer, Frame, LinkStatus, StatusReply};
 use muster_proto::{Peer, Span, Time};
 use muster_transfer::ConnectionPool;
-use muster_transport::clock::wall_ms;
 use muster_transport::endpoint::{Carrier, Link};
 use muster_transport::identity::Credentials;
-use muster_transport::runtime::stalls;
 
 use super::address_book::NAMED_SITES_MAX;
 use super::link_table::LinkTable;

@@ -7,6 +7,8 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use muster_host::clock::wall_ms;
+use muster_host::runtime::{housekeeping, next_tick};
 use muster_proto::machine::StoreEvent;
 use muster_proto::reason::{NoteKind, Sentence};
 use muster_proto::space::DiskSpace;
@@ -15,8 +17,6 @@ use muster_proto::{Digest, Span, Time};
 use muster_store::content::{CLEAN_REQUEST_FILE, CompactionNeed, ReadFault};
 use muster_store::{ContentError, ContentStore};
 use muster_transfer::StoreHandle;
-use muster_transport::clock::wall_ms;
-use muster_transport::runtime::{housekeeping, next_tick};
 use tokio::time::{Instant, sleep};
 
 /// The latest disk space measurement, kept for warnings in status replies.

@@ -9,13 +9,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_host::clock::{Clock, wall_ms};
+use muster_host::tasks::Tasks;
 use muster_proto::outcome::{AttemptEnd, Loss, RunResult};
 use muster_proto::wire::OutputUnavailable;
 use muster_proto::{Resources, Role, Span};
 use muster_transfer::StoreHandle;
-use muster_transport::clock::{Clock, wall_ms};
 use muster_transport::identity::Credentials;
-use muster_transport::tasks::Tasks;
 use muster_worker::{ExecutionId, RunnerCommand, RunnerEvent, Worker, WorkerConfig};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::sleep;

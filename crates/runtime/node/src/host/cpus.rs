@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use muster_transport::host::{first_number, variable};
+use muster_host::machine::{first_number, variable};
 use muster_worker::{Cpu, Pinning, Topology, binding};
 use rustix::thread::{CpuSet, sched_getaffinity};
 

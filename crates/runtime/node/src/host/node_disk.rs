@@ -3,8 +3,8 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use muster_host::machine::variable;
 use muster_store::{FileSystem, FileSystemKind, measure_space};
-use muster_transport::host::variable;
 use rustix::fs::StatVfsMountFlags;
 
 use super::job_scratch_dir;

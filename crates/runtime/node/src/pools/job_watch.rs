@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use muster_host::clock::wall_ms;
 use muster_pool::{BatchSystem, Definition, Job, JobChange, JobEvent, Pool, WallMs};
-use muster_transport::clock::wall_ms;
 
 use super::job_output::{
     connect_error, job_output, local_output, local_output_after, output_bytes,

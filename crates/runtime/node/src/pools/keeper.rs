@@ -14,6 +14,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fs, thread};
 
+use muster_host::clock::wall_ms;
+use muster_host::runtime::limits::spawn_thread;
 use muster_pool::systems::ListCommand;
 use muster_pool::{
     BatchSystem, Definition, Desired, Job, JobListing, JobRequest, ListedJob, Pool, PoolPlan,
@@ -24,8 +26,6 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::wire::Pools;
 use muster_store::{DirLock, FileError, create_private};
 use muster_transport::catalog::addresses::{addresses_for_nodes, same_host_address};
-use muster_transport::clock::wall_ms;
-use muster_transport::runtime::limits::spawn_thread;
 
 use super::job_output::{diagnose_start_failures, save_output};
 use super::job_watch::JobWatch;

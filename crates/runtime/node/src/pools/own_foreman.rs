@@ -5,12 +5,12 @@ use std::io;
 use std::sync::Arc;
 
 use muster_foreman::{ForemanInput, SiteAnswer};
+use muster_host::runtime::housekeeping;
+use muster_host::runtime::limits::spawn_thread;
+use muster_host::runtime::stalls::Disk;
+use muster_host::tasks::Tasks;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::wire::Pools;
-use muster_transport::runtime::housekeeping;
-use muster_transport::runtime::limits::spawn_thread;
-use muster_transport::runtime::stalls::Disk;
-use muster_transport::tasks::Tasks;
 use tokio::sync::mpsc;
 
 use super::directory::PoolDir;

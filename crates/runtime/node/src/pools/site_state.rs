@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_foreman::SiteAnswer;
+use muster_host::clock::Clock;
+use muster_host::machine::host_name;
 use muster_pool::{BatchSystem, Definition, Desired, Pool, PoolPlan, SiteShare, WallMs, WorkerUse};
 use muster_proto::fit::WorkerLimits;
 use muster_proto::limits::{BATCH_MAX, POOL_NOTES_MAX, POOLS_MAX};
@@ -14,8 +16,6 @@ use muster_proto::wire::{
     PendingJobs, PoolLimit, PoolNote, PoolSummary, PoolTime, Pools, WaitingTasks,
 };
 use muster_proto::{Span, Time};
-use muster_transport::clock::Clock;
-use muster_transport::host::host_name;
 
 #[derive(Debug, Default)]
 pub struct SiteLoad {
@@ -44,7 +44,7 @@ impl SiteLoad {
     pub fn is_idle(&self) -> bool {
         let is_pool_idle = |(definition, pool): &(Definition, Pool)| {
             pool.jobs.is_empty()
-                && !pool.hold.is_blocking(muster_transport::clock::wall_ms())
+                && !pool.hold.is_blocking(muster_host::clock::wall_ms())
                 && definition.min_workers == 0
                 && matches!(definition.desired, Desired::Running | Desired::Paused)
         };

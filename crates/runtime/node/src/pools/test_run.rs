@@ -4,10 +4,10 @@
 use std::thread;
 use std::time::Duration;
 
+use muster_host::clock::Clock;
 use muster_pool::{Definition, Job, JobRequest, ListedJob, ListedState, Pool, TRIAL_JOB};
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
-use muster_transport::clock::Clock;
 
 use super::keeper::list_jobs;
 use super::{Submitter, run_command};

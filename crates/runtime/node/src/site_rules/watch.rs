@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
+use muster_host::runtime::housekeeping;
+use muster_host::runtime::stalls::Disk;
+use muster_host::tasks::Tasks;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
-use muster_transport::runtime::housekeeping;
-use muster_transport::runtime::stalls::Disk;
-use muster_transport::tasks::Tasks;
 use tokio::sync::watch;
 
 use super::{RulesFile, StopOrder, Weight, drains};

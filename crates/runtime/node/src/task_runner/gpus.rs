@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use muster_transport::host::{Grant, read_output, variable};
+use muster_host::machine::{Grant, read_output, variable};
 
 use crate::host::{claim_name, is_batch_job};
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 use std::{fs, io};
 
 use muster_executor::{ExitReason, FinishedExecution, SharedSpec};
+use muster_host::machine::{read_output, variable};
 use muster_proto::nodes::JobLayout;
 use muster_proto::task::variables::BATCH_JOB;
-use muster_transport::host::{read_output, variable};
 use tempfile::NamedTempFile;
 
 use crate::host::real_program;

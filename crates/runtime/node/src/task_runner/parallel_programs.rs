@@ -7,8 +7,8 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
+use muster_host::machine::variable;
 use muster_proto::text::shell::quote;
-use muster_transport::host::variable;
 use tempfile::TempDir;
 
 use crate::host::{is_batch_job, real_program};

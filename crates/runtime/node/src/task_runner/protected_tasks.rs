@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_executor::file_access::FileAccess;
+use muster_host::machine::variable;
 use muster_proto::protection::Protection;
 use muster_proto::task::variables::{PATHS_BEFORE_PROLOG, PROLOG_VARIABLES, SEARCH_PATHS};
-use muster_transport::host::variable;
 
 /// Whose tasks a worker confines, and to which files.
 #[derive(Clone, Debug)]

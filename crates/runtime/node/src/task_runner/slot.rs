@@ -12,11 +12,11 @@ use muster_executor::{
     Confinement, Decoder, ExecutionSpec, ExitReason, FinishedExecution, ForkServer, FromSupervisor,
     SharedSpec, ToSupervisor, UserNamespace, encode,
 };
+use muster_host::runtime::ThreadPool;
 use muster_proto::Digest;
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::task::InputFile;
 use muster_transfer::store_handle::{StoreHandle, StoreResult};
-use muster_transport::runtime::ThreadPool;
 use muster_worker::{ExecutionId, RunnerEvent};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;

@@ -489,7 +489,7 @@ fn resource_usage(finished: &FinishedExecution) -> ResourceUsage {
         disk_bytes: finished.disk_bytes,
         // Filled in later by the worker's state machine.
         processor_level: 0,
-        ended_ms: muster_transport::clock::wall_ms(),
+        ended_ms: muster_host::clock::wall_ms(),
         cores_milli: 0,
     }
 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use muster_host::machine::variable;
 use muster_proto::task::variables::SEARCH_PATHS;
 use muster_proto::task::{ExportedVariables, Template};
-use muster_transport::host::variable;
 
 use crate::host::is_batch_job;
 use crate::pools::is_job_variable;

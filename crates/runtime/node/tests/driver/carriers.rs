@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use muster_host::tasks::Tasks;
 use muster_proto::machine::FetchResult;
 use muster_proto::rng::Rng;
 use muster_proto::task::FileRef;
@@ -23,7 +24,6 @@ use muster_transfer::carrier::Streams;
 use muster_transfer::netbench::{NetworkConditions, UdpProxy};
 use muster_transfer::{RefusalReason, TransferError, stream};
 use muster_transport::endpoint::{LinkKind, NEARBY_HOST, RateLimiter, dial};
-use muster_transport::tasks::Tasks;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 

@@ -6,6 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_host::clock::Clock;
+use muster_host::tasks::Tasks;
 use muster_node::driver::{Acceptor, DriverConfig, JournalBackend, Parent, Parents, run};
 use muster_proto::machine::{
     Deadline, Gate, Input, InvalidRecord, Machine, Never, Output, Record, Relation,
@@ -17,10 +19,8 @@ use muster_proto::wire::{
 use muster_proto::{AttemptNo, Digest, Epoch, LinkId, Lsn, MasterId, Peer, Role, TaskId, Time};
 use muster_store::ContentStore;
 use muster_transfer::StoreHandle;
-use muster_transport::clock::Clock;
 use muster_transport::endpoint::{Link, LinkKind, dial, listen};
 use muster_transport::identity::{Authority, Credentials};
-use muster_transport::tasks::Tasks;
 use quinn::{RecvStream, SendStream};
 use tempfile::TempDir;
 use tokio::sync::{mpsc, oneshot};

@@ -12,9 +12,9 @@ use rustls::{ClientConnection, ServerConnection, Stream};
 
 use super::{BenchError, Measurement, NetworkConditions, Stopwatch, issue, measure_between};
 use crate::SEGMENT_BYTES;
+use muster_host::tasks::Tasks;
 use muster_transport::endpoint::{CloseReason, Link, LinkKind, tls};
 use muster_transport::identity::{Authority, SERVER_NAME};
-use muster_transport::tasks::Tasks;
 
 /// Sends `bytes` from memory to memory over one QUIC connection, split into segments like a large
 /// file.

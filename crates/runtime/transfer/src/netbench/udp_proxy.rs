@@ -11,7 +11,7 @@ use muster_proto::rng::Rng;
 use muster_proto::{Span, Time};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use muster_transport::clock::Clock;
+use muster_host::clock::Clock;
 use muster_transport::endpoint::SIMULATED_HOST;
 
 /// Forwards datagrams between clients and one target address on this host. Stops when dropped.

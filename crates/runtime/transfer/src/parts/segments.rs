@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use muster_host::runtime::DropOn;
+use muster_host::tasks::Tasks;
 use muster_proto::limits::PARTS_PER_REQUEST_MAX;
 use muster_proto::machine::FetchResult;
 use muster_proto::wire::bulk::{ABSENT, BulkRequest, GROUP_BYTES};
 use muster_store::ContentError;
 use muster_store::content::{VerifiedWriter, WriteProgress};
 use muster_transport::endpoint::{Link, ReceiveCredit, next_runtime, transfer_threads};
-use muster_transport::runtime::DropOn;
-use muster_transport::tasks::Tasks;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use muster_host::runtime::stalls::Disk;
 use muster_proto::Digest;
 use muster_proto::limits::SMALL_FILE_BYTES_MAX;
 use muster_store::content::{CompactionNeed, HashTree};
 use muster_store::{ContentError, ContentStore, HostShare};
-use muster_transport::runtime::stalls::Disk;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{JOBS_MAX, StoreResult};

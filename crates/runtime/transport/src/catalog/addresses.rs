@@ -13,8 +13,8 @@ use tokio::time::{sleep, timeout};
 use crate::endpoint::{LinkKind, dial, remember_host_name};
 use crate::identity::Credentials;
 use crate::route;
-use crate::runtime::spawn_blocking;
-use crate::tasks::Tasks;
+use muster_host::runtime::spawn_blocking;
+use muster_host::tasks::Tasks;
 
 /// Resolves addresses in order; invalid ones are left out.
 pub async fn resolve(texts: &[String]) -> Vec<SocketAddr> {

@@ -27,9 +27,9 @@ use super::connection::{
     latency_allowance, to_span,
 };
 use crate::Backoff;
-use crate::clock::Clock;
 use crate::identity::Credentials;
-use crate::tasks::{BoxFuture, Tasks};
+use muster_host::clock::Clock;
+use muster_host::tasks::{BoxFuture, Tasks};
 
 /// A catalog client. Clones share one connection, which is opened on the first request and reopened
 /// when needed.

@@ -25,14 +25,14 @@ use tokio::time::{sleep, sleep_until, timeout};
 use super::addresses::resolve;
 use super::seen_members;
 use crate::Backoff;
-use crate::clock::Clock;
 use crate::endpoint::{Link, LinkKind, dial};
 use crate::frames::{FrameReader, LinkSide, exchange_hello};
 use crate::identity::Credentials;
 use crate::keys::KnownReplicas;
 use crate::route::{Destination, SshRoute};
-use crate::runtime::next_slow_tick;
-use crate::tasks::Tasks;
+use muster_host::clock::Clock;
+use muster_host::runtime::next_slow_tick;
+use muster_host::tasks::Tasks;
 
 /// A request with its deadline and reply channel.
 #[derive(Debug)]

@@ -20,7 +20,7 @@ use super::link::Carrier;
 use super::listen::{HandshakeContext, HandshakeOutcome};
 use super::tuning::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX};
 use super::{EndpointError, log_refusal, stateless_reset, tcp_streams, tls, tunnel};
-use crate::tasks::Tasks;
+use muster_host::tasks::Tasks;
 
 /// Opens a TCP listener at the address of the UDP socket.
 pub(super) fn tcp_listener(address: SocketAddr) -> std::io::Result<TcpListener> {

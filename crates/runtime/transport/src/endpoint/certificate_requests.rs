@@ -16,7 +16,7 @@ use super::dial::{DialError, DialTimeouts, dial_once};
 use super::unanswered_tries::TCP_DELAY;
 use super::{CloseReason, Link, LinkKind};
 use crate::identity::Credentials;
-use crate::tasks::Tasks;
+use muster_host::tasks::Tasks;
 
 /// Sends `request` to each of `addresses` at short intervals, without waiting for slow peers, and
 /// returns the first reply.

@@ -22,10 +22,10 @@ use tokio::time::timeout;
 
 use super::certificate_requests::{REQUEST_TIMEOUT, ask_any, read, write};
 use super::{log_refusal, peer_chain, trust_exchange};
-use crate::clock::Clock;
 use crate::identity::requests::{self, Applicant};
 use crate::identity::{Credentials, is_applicant, worker_tokens};
-use crate::runtime::ThreadPool;
+use muster_host::clock::Clock;
+use muster_host::runtime::ThreadPool;
 
 /// Answers or forwards the certificate requests that reach one listener.
 pub(super) struct CertificateService {

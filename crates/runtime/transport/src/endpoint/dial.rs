@@ -30,8 +30,8 @@ use super::{EndpointError, LinkKind, PeerPolicy, PeerRejection, log_refusal, tls
 use crate::certificates::renew;
 use crate::identity::{Credentials, SERVER_NAME};
 use crate::route;
-use crate::runtime::is_daemon_loop;
-use crate::tasks::BoxFuture;
+use muster_host::runtime::is_daemon_loop;
+use muster_host::tasks::BoxFuture;
 
 /// The reason why a connection could not be established.
 #[derive(Debug, thiserror::Error)]

@@ -22,9 +22,9 @@ use super::link::{Carrier, CloseReason, Link};
 use super::transfer_threads::next_runtime;
 use super::tuning::{self, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, Profile, Route};
 use super::{EndpointError, LinkKind, PeerPolicy, kind_of, log_refusal, stateless_reset, tls};
-use crate::clock::Clock;
 use crate::identity::{Credentials, contacts};
-use crate::tasks::Tasks;
+use muster_host::clock::Clock;
+use muster_host::tasks::Tasks;
 
 /// Accepts connections at an address until it is closed or dropped. Accepted links stay open.
 ///

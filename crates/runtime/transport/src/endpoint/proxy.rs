@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::runtime::{key_files, spawn_blocking};
+use muster_host::runtime::{key_files, spawn_blocking};
 
 /// An HTTP proxy.
 #[derive(Clone, PartialEq, Eq)]

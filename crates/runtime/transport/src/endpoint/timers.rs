@@ -10,7 +10,7 @@ use std::time::Duration;
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::runtime::round_up;
+use muster_host::runtime::round_up;
 
 /// A wrapper around quinn's tokio runtime that rounds long timers, such as keep-alives, up by at
 /// most 64 ms so that they fire together.

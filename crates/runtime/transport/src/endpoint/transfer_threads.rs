@@ -8,8 +8,8 @@ use std::thread;
 
 use tokio::runtime::Handle;
 
-use crate::runtime::{PerProcess, Runtime, limits};
-use crate::tasks::{BoxFuture, Tasks};
+use muster_host::runtime::{PerProcess, Runtime, limits};
+use muster_host::tasks::{BoxFuture, Tasks};
 
 /// Returns the number of transfer threads: two, or one on a host with fewer than four cores, to
 /// leave CPU time for hashing and writing.
@@ -49,7 +49,7 @@ pub fn next_runtime() -> Handle {
 }
 
 fn start_thread() -> Option<Handle> {
-    crate::memory::reuse_transfer_buffers();
+    muster_host::memory::reuse_transfer_buffers();
     let runtime = Runtime::for_daemon().ok()?;
     let handle = runtime.handle().clone();
     let (sender, receiver) = mpsc::sync_channel::<Runtime>(1);

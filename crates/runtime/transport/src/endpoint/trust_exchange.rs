@@ -24,8 +24,8 @@ use super::certificate_requests::{connect, exchange, read, write};
 use super::{Link, peer_chain};
 use crate::identity::requests::{Applicant, check_signer};
 use crate::identity::{Credentials, contacts, keys_of, members};
-use crate::runtime::{key_files, next_tick};
-use crate::tasks::{BoxFuture, Tasks};
+use muster_host::runtime::{key_files, next_tick};
+use muster_host::tasks::{BoxFuture, Tasks};
 
 /// Keeps exchanging trust lists with the parents in `credentials`, which are the processes that
 /// forward this process's certificate requests. Never returns.

@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 use muster_proto::Digest;
 
 use super::{Credentials, key_files};
-use crate::clock::wall_ms;
+use muster_host::clock::wall_ms;
 
 /// A member's most recent connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(crate) fn record(credentials: &Credentials, key: Digest, host: IpAddr) {
         return;
     }
     recorded.insert(key, Contact { host, at_ms });
-    crate::runtime::key_files::pool().try_spawn(move || {
+    muster_host::runtime::key_files::pool().try_spawn(move || {
         // Ignore errors, because the member list then just shows an older contact.
         if dir.join(format!("members/{key}.pem")).exists()
             && key_files::ensure_private_dir(&dir.join(DIR)).is_ok()

@@ -28,9 +28,9 @@ use super::peer::{WORKER_NAME_PREFIX, is_shared, keys_of, peer_of_chain};
 use super::sources::Sources;
 use super::trusted_keys::TrustedKeys;
 use super::{Authority, CertificateError, IdentityError, SUBJECT_PREFIX, peer_of, self_signed};
-use crate::clock::wall_ms;
 use crate::endpoint::tls;
-use crate::runtime;
+use muster_host::clock::wall_ms;
+use muster_host::runtime;
 
 /// The identity of a process, persisted in its state directory. Clones share the same state.
 ///

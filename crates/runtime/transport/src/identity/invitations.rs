@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::credentials::public_key_of;
 use super::key_files::{self, WriteMode};
 use super::{Authority, ED25519_PREFIX, IdentityError, applicant_certificate};
-use crate::clock::wall_ms;
+use muster_host::clock::wall_ms;
 
 /// An invitation token for `muster join`: a secret, the authority, and addresses. Anyone who holds
 /// the token can join while the invitation has uses left.

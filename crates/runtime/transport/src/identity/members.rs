@@ -131,7 +131,7 @@ impl Authority {
             || is_same(super::UNKNOWN_OPERATOR)
             || self.members()?.iter().any(has_name)
             || invitations.any(|invitation| {
-                invitation.expires_ms > crate::clock::wall_ms()
+                invitation.expires_ms > muster_host::clock::wall_ms()
                     && is_person(invitation.role)
                     && invitation.name.as_deref().is_some_and(is_same)
             }))

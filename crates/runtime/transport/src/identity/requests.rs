@@ -28,7 +28,7 @@ use super::{
     Authority, CLOCK_SLACK, Credentials, IdentityError, Invitation, PemError, Token, TrustedKeys,
     applicant_certificate, keys_of, peer_of,
 };
-use crate::clock::wall_ms;
+use muster_host::clock::wall_ms;
 
 /// A process that is requesting a certificate for its key.
 pub(crate) struct Applicant {

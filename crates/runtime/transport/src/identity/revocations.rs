@@ -19,7 +19,7 @@ use super::trusted_keys::TrustedKeys;
 use super::{
     Authority, CERTIFICATE_FILE, CLOCK_SLACK, IdentityError, JoinedMember, KEY_FILE, trusted_keys,
 };
-use crate::clock::wall_ms;
+use muster_host::clock::wall_ms;
 
 impl Authority {
     /// Revokes the keys of `members`. Peers that receive the new list close their links to these

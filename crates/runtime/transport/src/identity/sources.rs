@@ -13,7 +13,7 @@ use muster_proto::reason::NoteKind;
 use muster_proto::{Digest, Peer, Span};
 
 use super::{Credentials, IdentityError};
-use crate::clock::wall_ms;
+use muster_host::clock::wall_ms;
 
 /// The mutable state of [`Credentials`] other than the certificate.
 #[derive(Default)]

@@ -24,7 +24,7 @@ use super::key_files::{self, WriteMode};
 use super::signatures::{Purpose, is_signed};
 use super::{IdentityError, PemError, SERVER_NAME};
 use crate::endpoint::tls;
-use crate::runtime;
+use muster_host::runtime;
 
 /// The name of the file that holds the newest trust list.
 pub(super) const FILE: &str = "trust";

@@ -24,7 +24,7 @@ use super::invitations::key_digest;
 use super::key_files::{self, WriteMode};
 use super::signatures::{Purpose, is_signed};
 use super::{Credentials, IdentityError, Token, is_applicant};
-use crate::clock::wall_ms;
+use muster_host::clock::wall_ms;
 
 /// A token's lifetime, longer than a cloud instance takes to start.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(3_600);

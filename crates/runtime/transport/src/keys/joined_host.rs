@@ -32,12 +32,12 @@ use super::block_on;
 use super::renewal::renew_or_replace;
 use super::roles::{self, root_of};
 use crate::certificates::{derive, join, peer_at, renew, renew_with_signer};
-use crate::clock::wall_ms;
 use crate::identity::{Credentials, IdentityError, Token};
 use crate::route;
 use crate::route::{Destination, SshRoute};
-use crate::runtime::key_files;
-use crate::tasks::Tasks;
+use muster_host::clock::wall_ms;
+use muster_host::runtime::key_files;
+use muster_host::tasks::Tasks;
 
 /// A host that has joined a federation.
 #[derive(Clone, Debug)]

@@ -21,9 +21,9 @@ use super::block_on;
 use super::joined_host::{JoinedHost, StoredCredentials, preload_addresses};
 use crate::certificates::renew;
 use crate::identity::{Credentials, IdentityError};
-use crate::runtime::stalls::Disk;
-use crate::runtime::{Runtime, housekeeping, next_tick, spawn_long};
-use crate::tasks::{BoxFuture, Tasks};
+use muster_host::runtime::stalls::Disk;
+use muster_host::runtime::{Runtime, housekeeping, next_tick, spawn_long};
+use muster_host::tasks::{BoxFuture, Tasks};
 
 /// Renews and replaces a process's credentials for as long as it runs. On a joined host, a daemon
 /// also renews the credentials of the host, its commands and its site's workers.

@@ -12,7 +12,7 @@ use muster_proto::Role;
 
 use super::JoinedHost;
 use crate::identity::{Credentials, IdentityError};
-use crate::runtime::key_files;
+use muster_host::runtime::key_files;
 
 /// Opens all roles, starting with the role under which a client command may do the most.
 pub(super) fn open_all(root: &Path) -> Result<Vec<JoinedHost>, IdentityError> {

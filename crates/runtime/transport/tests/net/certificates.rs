@@ -7,11 +7,11 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use muster_host::clock::wall_ms;
 use muster_proto::certificates::life_cycle::Need;
 use muster_proto::certificates::{CertificateRefusal, SHARED_WORKER};
 use muster_proto::{Peer, Role};
 use muster_transport::certificates::{derive, join, renew};
-use muster_transport::clock::wall_ms;
 use muster_transport::endpoint::trust_exchange::push_trust_list;
 use muster_transport::endpoint::{
     CloseReason, DialError, LinkKind, Listener, PeerRejection, dial, listen,

@@ -9,13 +9,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use muster_host::tasks::Tasks;
 use muster_proto::wire::CloseCode;
 use muster_proto::{Peer, Role};
 use muster_transport::endpoint::{
     CloseReason, DialError, Link, LinkKind, Listener, PeerRejection, dial, listen,
 };
 use muster_transport::identity::{Authority, CertificateError, Credentials, SERVER_NAME, peer_of};
-use muster_transport::tasks::Tasks;
 use quinn::crypto::rustls::QuicClientConfig;
 use rcgen::{CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
 use rustls::pki_types::pem::PemObject;

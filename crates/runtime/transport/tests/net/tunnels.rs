@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
+use muster_host::tasks::Tasks;
 use muster_proto::Role;
 use muster_proto::wire::CloseCode;
 use muster_transport::endpoint::{Carrier, CloseReason, DialError, Link, LinkKind, Listener, dial};
 use muster_transport::identity::Credentials;
-use muster_transport::tasks::Tasks;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 

@@ -2,13 +2,13 @@
 
 use std::thread;
 
+use muster_host::clock::Clock;
 use muster_node::pools::{PoolDir, TestRun};
 use muster_pool::{BatchSystem, Definition, Desired};
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::text::quantity::counted;
 use muster_proto::text::shell::quote_line;
-use muster_transport::clock::Clock;
 
 use crate::notice::{Notice, notify};
 use crate::pool_site::{

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use muster_host::clock::wall_ms;
 use muster_node::pools::{pool_variables, run_command};
 use muster_plan::task_options::values::{parse_name, parse_resource};
 use muster_pool::{BatchSystem, Definition};
@@ -12,7 +13,6 @@ use muster_proto::nodes::NODES_MAX;
 use muster_proto::text::quantity::{parse_cores, parse_memory, parse_span};
 use muster_proto::{Resources, Span};
 use muster_session::FileError;
-use muster_transport::clock::wall_ms;
 
 use crate::notice::{Notice, notify};
 use crate::options::counted::counted_resources;

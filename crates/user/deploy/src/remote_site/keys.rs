@@ -4,12 +4,12 @@
 //! a key directory separate from the account's. Once this process has selected a site's keys,
 //! `dirs::keys` returns the site's directory instead of the account's.
 
+use muster_host::machine::host_name;
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
 use muster_session::connect::site_keys;
 use muster_session::connect::site_keys::{SiteDescription, SiteKeys};
 use muster_study::dirs;
-use muster_transport::host::host_name;
 use muster_transport::keys::{added_by_file, is_set_up_by_owner};
 use muster_transport::route;
 

@@ -11,8 +11,8 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use muster_host::runtime::limits::spawn_thread;
 use muster_transport::catalog::addresses::{advertised_addresses, wildcard_address};
-use muster_transport::runtime::limits::spawn_thread;
 use serde::{Deserialize, Serialize};
 
 /// A port on which a site is waiting for probes.

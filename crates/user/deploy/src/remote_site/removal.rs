@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use std::{fs, thread};
 
+use muster_host::clock::Clock;
 use muster_node::daemon::{SiteState, read_spool};
 use muster_node::pools::PoolDir;
 use muster_node::runtime::runtime;
@@ -23,7 +24,6 @@ use muster_session::FileError;
 use muster_session::connect::site_keys;
 use muster_study::dirs;
 use muster_transport::catalog::addresses::same_host_address;
-use muster_transport::clock::Clock;
 
 use super::SiteError;
 use super::protocol::Standby;

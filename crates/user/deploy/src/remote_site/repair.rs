@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use muster_host::clock::Clock;
+use muster_host::runtime::limits::spawn_thread;
 use muster_node::site_rules::StopOrder;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
@@ -12,8 +14,6 @@ use muster_session::connect::find_master::MasterLocation;
 use muster_session::connect::{joined, site_keys};
 use muster_session::user_credentials;
 use muster_transport::catalog::addresses::is_loopback;
-use muster_transport::clock::Clock;
-use muster_transport::runtime::limits::spawn_thread;
 
 use super::protocol::{CurrentAddresses, Repaired, Request};
 use super::session::Session;

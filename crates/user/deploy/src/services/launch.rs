@@ -5,11 +5,11 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use muster_host::clock::Clock;
 use muster_node::daemon::DaemonError;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_session::FileError;
-use muster_transport::clock::Clock;
 
 use super::definition::{ServiceDefinition, ServiceLocation};
 use crate::notice::{Notice, notify};

@@ -18,10 +18,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_host::runtime::limits::spawn_thread;
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
 use muster_transport::route;
-use muster_transport::runtime::limits::spawn_thread;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use muster_transport::clock::wall_ms;
-use muster_transport::runtime::next_tick;
+use muster_host::clock::wall_ms;
+use muster_host::runtime::next_tick;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Notify;
 use tokio::time::timeout;

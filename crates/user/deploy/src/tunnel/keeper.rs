@@ -17,13 +17,13 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use clap::{Args, ValueEnum};
+use muster_host::clock::{Clock, wall_ms};
+use muster_host::runtime::limits::spawn_thread;
 use muster_node::daemon::{DaemonError, service_dir};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_control;
 use muster_session::FileError;
 use muster_session::connect::find_master::MasterLocation;
-use muster_transport::clock::{Clock, wall_ms};
-use muster_transport::runtime::limits::spawn_thread;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::entrance::Entrance;
@@ -213,7 +213,7 @@ impl Keeper<'_> {
         if let Some(legacy_entrance) = legacy_entrance {
             let resolver = self.site_resolver();
             self.mark_open(&hello)?;
-            let ended = muster_transport::runtime::spawn_blocking(move || {
+            let ended = muster_host::runtime::spawn_blocking(move || {
                 io::copy(&mut from_remote, &mut io::sink())
             });
             tokio::select! {

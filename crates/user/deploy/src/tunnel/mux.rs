@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::task::Poll;
 
-use muster_transport::tasks::Tasks;
+use muster_host::tasks::Tasks;
 use tokio::io::{AsyncRead, AsyncWrite, BufWriter, copy_bidirectional_with_sizes};
 use tokio::net::TcpStream;
 use tokio::net::unix::pipe;
@@ -103,8 +103,8 @@ impl Pipes {
         let input = pipe::Receiver::from_owned_fd_unchecked(self.input)?;
         let output = pipe::Sender::from_owned_fd_unchecked(self.output)?;
         // Tune the allocator, because yamux allocates a buffer for each frame.
-        muster_transport::memory::return_large_buffers();
-        muster_transport::memory::reuse_transfer_buffers();
+        muster_host::memory::return_large_buffers();
+        muster_host::memory::reuse_transfer_buffers();
         let mut config = yamux::Config::default();
         config.set_max_num_streams(STREAMS_MAX).set_split_send_size(BUFFER_BYTES);
         Ok(yamux::Connection::new(

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{env, io};
 
+use muster_host::tasks::Tasks;
 use muster_node::daemon::DaemonError;
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
@@ -19,7 +20,6 @@ use muster_session::connect::joined;
 use muster_transport::keys::JoinedHost;
 use muster_transport::route;
 use muster_transport::route::{RouteLogin, RouteRequest, RouteSettings, SshRoute};
-use muster_transport::tasks::Tasks;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::entrance::Entrance;

@@ -6,10 +6,10 @@ use std::env;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use muster_host::clock::wall_ms;
 use muster_proto::limits::{HOST_BYTES_MAX, NAME_BYTES_MAX};
 use muster_proto::wire::{DrainChange, DrainWindow};
 use muster_session::queue::{CallError, QueueRequest, catalog_addresses};
-use muster_transport::clock::wall_ms;
 
 use super::keys_of_password;
 use crate::local_sites::StopMode;

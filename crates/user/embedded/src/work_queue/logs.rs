@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
-use muster_transport::clock::wall_ms;
+use muster_host::clock::wall_ms;
 
 use super::Stats;
 use super::stats::FIELDS;

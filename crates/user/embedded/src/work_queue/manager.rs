@@ -11,12 +11,12 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use muster_host::clock::{Clock, wall_ms};
 use muster_plan::library::NewTask;
 use muster_proto::outcome::Failure;
 use muster_proto::task::Template;
 use muster_proto::text::escape::escape_control;
 use muster_session::queue::{CallError, EndedTask, QueueRequest};
-use muster_transport::clock::{Clock, wall_ms};
 
 use super::fixed_inputs::FixedInputs;
 use super::listener::QueueListener;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use muster_host::clock::wall_ms;
 use muster_proto::wire::StatusReply;
 use muster_session::connect::status_json::worker_count;
 use muster_session::queue::{CallError, QueueRequest};
-use muster_transport::clock::wall_ms;
 use serde_json::{Map, Value, json};
 
 use super::result::{RESOURCE_EXHAUSTION, SUCCESS};

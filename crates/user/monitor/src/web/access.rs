@@ -9,8 +9,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use hyper::header::{AUTHORIZATION, HOST, ORIGIN};
 use hyper::{HeaderMap, Uri};
+use muster_host::machine::host_name;
 use muster_node::runtime::SystemError;
-use muster_transport::host::host_name;
 
 /// The access token, and the host names that the server accepts.
 #[derive(Debug)]

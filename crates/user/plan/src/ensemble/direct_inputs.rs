@@ -12,11 +12,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use muster_host::clock::wall_ms;
 use muster_proto::task::DirectInput;
 use muster_proto::{HERE, RelPath, os_text};
 use muster_store::FileSystem;
 use muster_store::direct_copy::{changed_ns, copy_input};
-use muster_transport::clock::wall_ms;
 
 use super::Ensemble;
 use super::directory_files::attributes_of;

@@ -6,12 +6,12 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use muster_host::clock::wall_ms;
 use muster_proto::task::{FileRef, InputKind};
 use muster_proto::{Digest, os_text};
 use muster_store::content::{hash_open_file, seal};
 use muster_store::glob::ExcludedPaths;
 use muster_store::{DiskHashCache, HashCache, Stamp};
-use muster_transport::clock::wall_ms;
 
 use super::packed_directories::{CachedArchive, PackedDirectories, stamp_of};
 use crate::ensemble::directory_files::{

@@ -8,9 +8,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use muster_host::clock::wall_ms;
 use muster_proto::task::FileRef;
 use muster_store::content::SETTLED_NS;
-use muster_transport::clock::wall_ms;
 
 use crate::ensemble::directory_files::ArchiveEntry;
 

@@ -43,7 +43,7 @@ pub fn parse_grace(text: &str) -> Result<Span, String> {
 pub fn parse_jobs(text: &str) -> Result<u32, String> {
     let syntax_error =
         || format!("expected a number up to {JOBS_MAX}, or a percentage of the cores such as 50%");
-    let cores = muster_transport::host::cores();
+    let cores = muster_host::machine::cores();
     let jobs = match text.strip_suffix('%') {
         Some(percent) => {
             let percent = percent.parse::<f64>().ok();

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use muster_host::tasks::{BoxFuture, Tasks};
 use muster_proto::certificates::as_project_owner;
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::logs::task_record::TaskRecord;
@@ -36,7 +37,6 @@ use muster_transport::identity::Credentials;
 use muster_transport::keys::KnownReplicas;
 use muster_transport::keys::keep_renewed;
 use muster_transport::route::SshRoute;
-use muster_transport::tasks::{BoxFuture, Tasks};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use crate::DownloadTarget;

@@ -18,6 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use muster_host::machine::host_name;
+use muster_host::tasks::BoxFuture;
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::peer::is_name;
@@ -26,10 +28,8 @@ use muster_study::dirs;
 use muster_study::running_runs::{RunningRun, running_runs};
 use muster_transport::catalog;
 use muster_transport::catalog::{CatalogError, addresses};
-use muster_transport::host::host_name;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::{Keys, block_on};
-use muster_transport::tasks::BoxFuture;
 
 use super::stopped_master::StoppedMaster;
 use crate::connect::address::{BadAddress, resolve_address};

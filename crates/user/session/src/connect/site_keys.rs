@@ -9,9 +9,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use muster_host::machine::host_name;
 use muster_proto::Role;
 use muster_study::dirs;
-use muster_transport::host::host_name;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::Keys;
 use serde::{Deserialize, Serialize};

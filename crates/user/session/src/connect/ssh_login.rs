@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use muster_transport::clock::wall_ms;
+use muster_host::clock::wall_ms;
+use muster_host::runtime::limits::spawn_thread;
 use muster_transport::keys::block_on;
 use muster_transport::route::{RouteRequest, SshRoute};
-use muster_transport::runtime::limits::spawn_thread;
 use tokio::time::sleep;
 
 /// Opens the tunnel configured in the key directory `keys`. Does nothing if there is none, or it is

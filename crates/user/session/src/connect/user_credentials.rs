@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use muster_host::clock::wall_ms;
 use muster_proto::diagnostic::CommandError;
 use muster_study::dirs;
-use muster_transport::clock::wall_ms;
 use muster_transport::identity::{Credentials, IdentityError};
 use muster_transport::keys::Keys;
 

@@ -8,11 +8,11 @@ use std::hash::{BuildHasher, RandomState};
 use std::os::fd::BorrowedFd;
 use std::sync::LazyLock;
 
+use muster_host::clock::wall_ms;
 use muster_proto::TaskId;
 use muster_store::publish::{is_temporary_name, temporary_name};
 use muster_study::digest::short_digest;
 use muster_study::file_time::{change_time, is_after};
-use muster_transport::clock::wall_ms;
 use rustix::fs::{AtFlags, Dir, statat, unlinkat};
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};

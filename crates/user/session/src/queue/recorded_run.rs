@@ -6,6 +6,8 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use muster_host::clock::wall_ms;
+use muster_host::runtime::{join_blocking, spawn_blocking};
 use muster_plan::ensemble::{Ensemble, EnsembleSpec};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -14,8 +16,6 @@ use muster_proto::submit::OutputDir;
 use muster_study::dirs;
 use muster_study::records::run_record::RunStart;
 use muster_study::signer::Signer;
-use muster_transport::clock::wall_ms;
-use muster_transport::runtime::{join_blocking, spawn_blocking};
 
 use super::notes::print_message;
 use crate::run::{

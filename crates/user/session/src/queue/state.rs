@@ -18,6 +18,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use muster_host::clock::wall_ms;
 use muster_plan::destinations::OutputDestination;
 use muster_plan::library::MapDirectory;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
@@ -29,7 +30,6 @@ use muster_proto::wire::{
     DataUnavailable, DrainChange, DrainWindow, EventLines, LogPosition, StatusReply,
 };
 use muster_proto::{Digest, TaskId};
-use muster_transport::clock::wall_ms;
 use tokio::sync::Notify;
 
 use super::awaited::TaskIdMap;

@@ -10,10 +10,10 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use muster_host::clock::wall_ms;
 use muster_plan::destinations::OutputDestination;
 use muster_proto::TaskId;
 use muster_proto::task_set::TaskSet;
-use muster_transport::clock::wall_ms;
 use serde_json::{Value, json};
 
 use super::PendingTask;

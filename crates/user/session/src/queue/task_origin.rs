@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
+use muster_host::clock::wall_ms;
 use muster_plan::destinations::OutputDestination;
 use muster_proto::task::TaskBody;
 use muster_proto::task_set::TaskRange;
 use muster_study::file_time::end_of_ms;
-use muster_transport::clock::wall_ms;
 
 use crate::places::origin::{FileAtSubmit, TaskOrigin};
 

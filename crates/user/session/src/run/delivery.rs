@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use muster_host::runtime::{join_blocking, spawn_blocking};
 use muster_plan::ensemble::EnsembleTask;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
@@ -20,7 +21,6 @@ use muster_study::paths::text_of;
 use muster_study::records::recorded_tasks::RecordedTasks;
 use muster_study::records::run_record::KeptOutputs;
 use muster_study::records::submitted_tasks::RunPlace;
-use muster_transport::runtime::{join_blocking, spawn_blocking};
 use tokio::sync::Mutex;
 
 use super::end_recorder::EndRecorder;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::path::PathBuf;
 
+use muster_host::clock::wall_ms;
 use muster_proto::outcome::OutcomeKind;
 use muster_proto::text::failure_text::describe_outcome;
 use muster_proto::text::shell::quote_line;
@@ -13,7 +14,6 @@ use muster_study::records::recorded_tasks::RecordedTasks;
 use muster_study::records::run_record::{KeptOutputs, RecordWriter, RunEntry, TaskEntry};
 use muster_study::records::submitted_tasks::RunPart;
 use muster_study::stream_store::{STREAM_BYTES_MAX, StreamWriter};
-use muster_transport::clock::wall_ms;
 
 use super::DeliveredTask;
 use super::final_scan::{FinalScan, RunEnd};

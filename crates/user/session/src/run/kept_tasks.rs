@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Component, PathBuf};
 
+use muster_host::clock::wall_ms;
 use muster_plan::syntax::{Syntax, format_list};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task_set::TaskSet;
@@ -11,7 +12,6 @@ use muster_proto::text::quantity::counted;
 use muster_study::dirs;
 use muster_study::paths::local_path;
 use muster_study::study::Settlements;
-use muster_transport::clock::wall_ms;
 
 use super::UnnamedChanges;
 use crate::FileError;

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::sync::Arc;
 
+use muster_host::runtime::{join_blocking, spawn_blocking};
 use muster_plan::ensemble::TaskIdentities;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
@@ -23,7 +24,6 @@ use muster_study::earlier_runs::EarlierRuns;
 use muster_study::records::recorded_run::{Detail, EntryReader, RecordedRun};
 use muster_study::records::submitted_tasks::SubmittedTasks;
 use muster_study::study::{Row, Study, Try};
-use muster_transport::runtime::{join_blocking, spawn_blocking};
 
 use super::final_scan::read_scanned_study;
 use super::stored_outputs::{CheckedOutputs, check_outputs};

@@ -13,6 +13,7 @@ mod read_again;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_host::runtime::Runtime;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
@@ -27,7 +28,6 @@ use muster_study::records::run_record::RunStart;
 use muster_study::records::submitted_tasks::{
     RunPart, SubmitDescription, SubmitRecorder, add_to_run,
 };
-use muster_transport::runtime::Runtime;
 
 use super::{OnDoneTask, RunPlan, describe_stored_again, store_again};
 use crate::{Client, to_ranges};

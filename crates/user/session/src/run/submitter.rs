@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use muster_host::runtime::{join_blocking, spawn_blocking};
 use muster_plan::arguments::PlaceholderText;
 use muster_plan::ensemble::Ensemble;
 use muster_proto::TaskId;
@@ -21,7 +22,6 @@ use muster_study::records::submitted_tasks::{
 };
 use muster_study::records::updates::EncodedChanges;
 use muster_study::signer::{Signer, random_key};
-use muster_transport::runtime::{join_blocking, spawn_blocking};
 use tokio::sync::{Mutex, mpsc, watch};
 
 use super::adoption::{self, AdoptedTask, ReusedTask};

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use muster_host::clock::wall_ms;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
@@ -12,7 +13,6 @@ use muster_proto::task_set::TaskSet;
 use muster_study::dirs;
 use muster_study::paths::text_of;
 use muster_study::records::run_record::KeptOutputs;
-use muster_transport::clock::wall_ms;
 
 use super::KeptAt;
 use crate::connect::client::write_files::path_of;

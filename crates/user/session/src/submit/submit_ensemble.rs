@@ -9,14 +9,14 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use muster_host::clock::Clock;
+use muster_host::runtime::{BlockingTask, join_blocking, spawn_blocking};
 use muster_plan::ensemble::{Ensemble, InputFiles, Prepared, ReadableTasks};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::limits::{BATCH_MAX, UNNEEDED_GRACE};
 use muster_proto::task::Template;
 use muster_proto::task_set::{TaskRange, tasks_of};
 use muster_proto::{Digest, Span, TaskId};
-use muster_transport::clock::Clock;
-use muster_transport::runtime::{BlockingTask, join_blocking, spawn_blocking};
 use tokio::sync::{Mutex, mpsc, watch};
 
 use super::input_groups::InputGroups;

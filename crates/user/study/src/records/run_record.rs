@@ -132,7 +132,7 @@ impl RunStart {
         let job_log = job_log.and_then(|path| std::path::absolute(path).ok());
         let mut start = RunStart {
             file_time: file_system_time(Path::new(".")),
-            started_ms: muster_transport::clock::wall_ms(),
+            started_ms: muster_host::clock::wall_ms(),
             directory: text_of(std::env::current_dir().unwrap_or_default()),
             words: std::env::args_os().skip(1).map(text_of).collect(),
             job_log: text_of(job_log.clone().unwrap_or_default()),

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use muster_host::clock::Clock;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
-use muster_transport::clock::Clock;
 use rustix::process::Signal;
 
 use super::{ChildProcesses, JobEnd, MasterQueue, WorkflowJob, WorkflowJobEvent, send_interrupts};

@@ -9,12 +9,12 @@ use std::sync::mpsc::{self, Sender};
 use std::thread;
 use std::time::Duration;
 
+use muster_host::clock::Clock;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::Failure;
 use muster_proto::text::failure_text::describe_failure;
 use muster_proto::{Time, os_text};
-use muster_transport::clock::Clock;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::local_sandbox::LocalSandbox;

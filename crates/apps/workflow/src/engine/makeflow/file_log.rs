@@ -13,10 +13,10 @@ use std::time::Duration;
 use crate::makeflow::Makeflow;
 use crate::makeflow::jx::Decimals;
 use crate::makeflow::log::{self, Logged, RuleAtSite, RuleState, RuleTask};
+use muster_host::clock::wall_ms;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
 use muster_session::FileError;
-use muster_transport::clock::wall_ms;
 use rustix::process::{Pid, Signal, getpgid, kill_process_group};
 
 use super::MakeflowError;

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::thread::{self, JoinHandle};
 
+use muster_host::clock::wall_ms;
+use muster_host::runtime::stalls::Disk;
 use muster_master::{LISTED_MAX, LogEntry, LogEvent, LogQuestion, LogReply, LogRequest};
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::logs::event::LoggedProblem;
@@ -14,8 +16,6 @@ use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::reason::{NoteKind, Sentence};
 use muster_proto::wire::{Answer, ExplainReply, Frame, InspectReply, StatusReply};
 use muster_proto::{Lsn, TaskId};
-use muster_transport::clock::wall_ms;
-use muster_transport::runtime::stalls::Disk;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 
 use super::{EventLog, to_line};

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use muster_host::machine::host_name;
 use muster_proto::MasterId;
 use muster_proto::wire::CloseCode;
 use muster_proto::wire::copies::{CopyRequest, MirrorStart, Progress, Reply, Signal};
@@ -18,7 +19,6 @@ use muster_transport::catalog::CatalogClient;
 use muster_transport::catalog::addresses::resolve;
 use muster_transport::catalog::find_project::find_project;
 use muster_transport::endpoint::Link;
-use muster_transport::host::host_name;
 use muster_transport::identity::Credentials;
 use quinn::{RecvStream, SendStream};
 use tokio::sync::{Mutex, mpsc, watch};

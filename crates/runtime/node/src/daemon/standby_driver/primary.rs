@@ -15,6 +15,10 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use muster_host::clock::Clock;
+use muster_host::runtime::stalls::Disk;
+use muster_host::runtime::{ThreadPool, housekeeping, next_tick};
+use muster_host::tasks::Tasks;
 use muster_master::Master;
 use muster_proto::catalog::Refusal as NameRefusal;
 use muster_proto::limits::STANDBY_HOSTS_MAX;
@@ -27,11 +31,7 @@ use muster_standby::{
 };
 use muster_store::{ContentStore, LockWatch};
 use muster_transport::catalog::CatalogClient;
-use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
-use muster_transport::runtime::stalls::Disk;
-use muster_transport::runtime::{ThreadPool, housekeeping, next_tick};
-use muster_transport::tasks::Tasks;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 

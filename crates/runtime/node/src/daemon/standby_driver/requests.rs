@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use muster_host::runtime::{key_files, spawn_long};
+use muster_host::tasks::Tasks;
 use muster_proto::limits::{ADDRESSES_MAX, STANDBY_HOSTS_MAX};
 use muster_proto::peer::is_name;
 use muster_proto::wire::copies::{
@@ -21,8 +23,6 @@ use muster_transfer::stream::{self, TransferError};
 use muster_transport::catalog::addresses::resolve;
 use muster_transport::endpoint::{Link, LinkKind, dial};
 use muster_transport::keys::Keys;
-use muster_transport::runtime::{key_files, spawn_long};
-use muster_transport::tasks::Tasks;
 use quinn::{RecvStream, SendStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;

@@ -9,13 +9,13 @@ use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
+use muster_host::clock::wall_ms;
 use muster_proto::wire::copies::{CopyItem, ProjectSettings};
 use muster_proto::{Digest, Lsn, Span};
 use muster_standby::{Cursor, Step};
 use muster_store::journal::JOURNAL_DIR;
 use muster_store::{ContentError, journal};
 use muster_transfer::CHUNK_BYTES;
-use muster_transport::clock::wall_ms;
 
 use super::items::ItemWriter;
 use super::log_tail::LogTail;

@@ -5,17 +5,17 @@
 
 use std::sync::Arc;
 
+use muster_host::clock::Clock;
+use muster_host::tasks::Tasks;
 use muster_proto::machine::Machine;
 use muster_proto::wire::CloseCode;
 use muster_proto::wire::copies::Signal;
 use muster_proto::{MasterId, Span};
 use muster_standby::{Standby, StandbyInput, StandbyOutput};
 use muster_transport::catalog::CatalogClient;
-use muster_transport::clock::Clock;
 use muster_transport::endpoint::Listener;
 use muster_transport::endpoint::trust_exchange::keep_exchanging;
 use muster_transport::keys::keep_renewed;
-use muster_transport::tasks::Tasks;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::sleep;
 

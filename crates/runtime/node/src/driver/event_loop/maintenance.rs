@@ -1,12 +1,12 @@
 //! The periodic work that runs beside a daemon's event loop.
 
+use muster_host::runtime::next_tick;
+use muster_host::tasks::Tasks;
 use muster_proto::Role;
 use muster_transfer::StoreHandle;
 use muster_transport::endpoint::trust_exchange::keep_exchanging;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::keep_renewed;
-use muster_transport::runtime::next_tick;
-use muster_transport::tasks::Tasks;
 
 use crate::driver::store_tasks;
 

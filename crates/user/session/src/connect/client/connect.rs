@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_host::clock::Clock;
 use muster_proto::Time;
 use muster_proto::wire::CloseCode;
 use muster_transport::Backoff;
-use muster_transport::clock::Clock;
 use muster_transport::endpoint::{CloseReason, DialError, Link, LinkKind};
 use muster_transport::frames::{FrameReader, HelloError, LinkSide, exchange_hello};
 use quinn::SendStream;

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use muster_host::clock::Clock;
 use muster_proto::limits::{DIGESTS_PER_REQUEST_MAX, PEER_FETCH_BYTES_MIN};
 use muster_proto::task::FileRef;
 use muster_proto::wire::CloseCode;
@@ -20,7 +21,6 @@ use muster_transfer::carrier::Source as _;
 use muster_transfer::fetch::send_request;
 use muster_transfer::stream::{self, TransferError};
 use muster_transport::Backoff;
-use muster_transport::clock::Clock;
 use muster_transport::endpoint::{Link, LinkKind};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};

@@ -11,13 +11,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::thread;
 
+use muster_host::runtime::{BlockingTask, spawn_blocking};
 use muster_plan::library::is_buffer;
 use muster_proto::Digest;
 use muster_store::ContentStore;
 use muster_store::content::{BUFFER_BYTES, CLEAN_REQUEST_FILE, READ_BYTES};
 use muster_store::helper_threads::in_parallel;
 use muster_transfer::store_handle::blocking;
-use muster_transport::runtime::{BlockingTask, spawn_blocking};
 
 use super::write_files::{DownloadDir, TempFile, next_batch, publish_all};
 use crate::places::ResultFile;

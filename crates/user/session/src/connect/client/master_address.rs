@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use muster_host::clock::Clock;
 use muster_proto::wire::CloseCode;
 use muster_proto::{MasterId, Role};
 use muster_transport::catalog::{CatalogError, find_project};
-use muster_transport::clock::Clock;
 use muster_transport::endpoint::{Link, LinkKind};
 use muster_transport::identity::Credentials;
 use muster_transport::{Backoff, catalog};

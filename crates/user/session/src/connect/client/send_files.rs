@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use muster_host::runtime::{join_blocking, spawn_blocking};
 use muster_plan::parallel_files;
 use muster_proto::Digest;
 use muster_proto::limits::SMALL_FILE_BYTES_MAX;
@@ -24,7 +25,6 @@ use muster_transfer::store_handle::blocking;
 use muster_transfer::stream::{self, ReadStatus, RefusalReason, TransferError};
 use muster_transfer::{CHUNK_BYTES, PACK_BYTES, SMALL_BYTES};
 use muster_transport::endpoint::{Link, RateLimiter, on_transfer_thread};
-use muster_transport::runtime::{join_blocking, spawn_blocking};
 use rustix::fs::OFlags;
 
 use super::ClientError;

@@ -8,6 +8,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
+use muster_host::runtime::{join_blocking, spawn_blocking};
 use muster_plan::in_place::umask;
 use muster_plan::task_options::identity_of;
 use muster_proto::Digest;
@@ -22,7 +23,6 @@ use muster_store::Durability;
 use muster_store::publish::write_file;
 use muster_study::digest::hash_prefix;
 use muster_study::paths::local_path;
-use muster_transport::runtime::{join_blocking, spawn_blocking};
 
 use super::session::ReplySender;
 use super::{Client, ClientError, TaskRange};

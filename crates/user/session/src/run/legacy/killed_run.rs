@@ -11,12 +11,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
+use muster_host::runtime::{join_blocking, spawn_blocking};
 use muster_plan::ensemble::{Ensemble, InputFiles, TaskDigests};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::submit::{RowRange, SubmitKey};
 use muster_proto::task_set::TaskSet;
-use muster_transport::runtime::{join_blocking, spawn_blocking};
 
 use super::resume_file::ResumeFile;
 use crate::Client;
