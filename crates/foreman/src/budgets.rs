@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use muster_bookkeeping::UnchargedRun;
 use muster_proto::machine::Deadline;
 use muster_proto::reason::NoteKind;
 use muster_proto::usage::{Budget, Usage, UsageRow, UsageTable, hour_of};
 use muster_proto::{LinkId, Span, Time};
-use muster_sched::UnchargedRun;
 
 use crate::Foreman;
 use crate::attempts::releases::return_unstarted;

@@ -75,11 +75,11 @@ pub use views::demand::SiteAnswer;
 pub use views::status::SiteCapacity;
 pub use views::task_log::LocalRequest;
 
+use muster_bookkeeping::{AwaitedInventories, Cache, JobEnds, PoolTracker, UserQueries};
 use muster_proto::limits::SETTLE;
 use muster_proto::machine::{Deadline, Input, Machine, Output};
 use muster_proto::task::FileRef;
 use muster_proto::{Lsn, Peer, TaskKey, Time, WallStart};
-use muster_sched::{AwaitedInventories, Cache, JobEnds, PoolTracker, UserQueries};
 
 use crate::attempts::backlog::BacklogReports;
 use crate::attempts::leases::SiteLeases;
@@ -143,7 +143,7 @@ pub struct Foreman {
     writes: SiteWrites,
 
     queries: UserQueries,
-    ledger: Option<Box<muster_sched::Ledger>>,
+    ledger: Option<Box<muster_bookkeeping::Ledger>>,
     /// Usage imported from the logs of earlier releases. The first tick journals it.
     imported_usage: Vec<muster_proto::usage::UsageRow>,
     budget_timer: budgets::BudgetTimer,
@@ -210,7 +210,7 @@ impl Foreman {
 
     /// Sets how long a disconnected child site keeps its tasks.
     #[must_use]
-    pub fn with_site_grace(mut self, grace: muster_sched::SiteGrace) -> Self {
+    pub fn with_site_grace(mut self, grace: muster_bookkeeping::SiteGrace) -> Self {
         self.links.children.set_site_grace(grace);
         self
     }

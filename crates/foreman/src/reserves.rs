@@ -27,13 +27,13 @@ mod successors;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_bookkeeping::Cache;
 use muster_proto::limits::{BATCH_MAX, RESERVE_LIFETIME, RESERVED_TASKS_MAX};
 use muster_proto::machine::{Deadline, Output};
 use muster_proto::wire::{
     CloseCode, Drains, Reserve, ReserveBatch, ReserveOffer, ReserveState, ReserveStatus,
 };
 use muster_proto::{LinkId, MasterId, Span, TaskId, TaskKey, Time};
-use muster_sched::Cache;
 
 use crate::durable::reserves::{ReserveEvent, StoredReserves};
 use crate::{Effect, Foreman, SiteState, SpoolEvent};

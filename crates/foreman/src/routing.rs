@@ -6,10 +6,10 @@
 //!
 //! The `meter_*` calls record core time for usage accounting.
 
+use muster_bookkeeping::ActivityTable;
 use muster_proto::machine::{Input, Output, Relation, StoreEvent};
 use muster_proto::wire::{CloseCode, Demand, ExplainSubject, Frame, Pools};
 use muster_proto::{LinkId, Time};
-use muster_sched::ActivityTable;
 
 use crate::attempts::{job_ends, long_attempts, placement, releases, stragglers};
 use crate::budgets::BudgetTimer;
@@ -168,7 +168,7 @@ impl Foreman {
             Frame::TimeLeft(time_left) => self.set_time_left(now, link, time_left.span),
             Frame::PoolCapacity(capacity) => {
                 let demand = self.demand_for(link, capacity.workers, out);
-                out.push(muster_sched::send_now(link, demand));
+                out.push(muster_bookkeeping::send_now(link, demand));
             }
             Frame::Demand(demand) => self.accept_demand(link, demand, out),
             Frame::Pools(frame) => self.accept_pools(link, frame),
@@ -280,7 +280,7 @@ impl Foreman {
                 self.journal.spool(),
                 child,
             );
-            out.push(muster_sched::send_now(child, site_demand));
+            out.push(muster_bookkeeping::send_now(child, site_demand));
         }
     }
 

@@ -3,8 +3,8 @@
 //! The inputs are mainly frames from the foreman's parents and children. Their handlers defer most
 //! work to the tick, which does it in a fixed order.
 
+use muster_bookkeeping::send_now;
 use muster_proto::Time;
-use muster_sched::send_now;
 
 use crate::attempts::{job_ends, leases_ahead, losses, placement, stragglers};
 use crate::files::staging;

@@ -7,12 +7,12 @@
 
 use std::collections::BTreeMap;
 
+use muster_bookkeeping::{Ledger, send_after};
 use muster_proto::logs::site_task::SiteTask;
 use muster_proto::machine::Output;
 use muster_proto::usage::{RunCost, Usage, UsageAccount, UsageRow, UsageRows, hour_of};
 use muster_proto::wire::{Activity, Frame, Pools};
 use muster_proto::{AttemptId, LinkId, Span, TaskKey, Time};
-use muster_sched::{Ledger, send_after};
 
 use crate::links::projects::charged_project;
 use crate::views::task_log::truncated_command;

@@ -26,10 +26,11 @@ pub(crate) mod site_outputs;
 
 use std::collections::BTreeSet;
 
+use muster_bookkeeping::{ChildRegistry, Outbox};
 use muster_proto::Digest;
 use muster_proto::Time;
 use muster_proto::machine::Deadline;
-use muster_sched::{ChildRegistry, Outbox, Scheduler};
+use muster_sched::Scheduler;
 
 use crate::attempts::arrivals::Arrivals;
 use crate::files::file_collector::FileCollector;

@@ -5,10 +5,10 @@
 
 use std::collections::VecDeque;
 
+use muster_bookkeeping::JournalPosition;
 use muster_proto::logs::core_times::CoreTimes;
 use muster_proto::machine::Output;
 use muster_proto::{Digest, Lsn, TemplateId};
-use muster_sched::JournalPosition;
 
 use crate::{DurableState, Effect, LogEntry, LogEvent, LogRequest, MasterConfig, MasterEvent};
 

@@ -36,13 +36,14 @@ use std::collections::BTreeSet;
 
 use crate::files::output_cache::CacheEviction;
 use crate::users::retry::FailedTaskTimers;
+use muster_bookkeeping::Ledger;
+use muster_bookkeeping::SiteGrace;
 use muster_proto::Digest;
 use muster_proto::counted::Counted;
 use muster_proto::logs::core_times::CoreTimes;
 use muster_proto::task::FileRef;
 use muster_proto::{Epoch, MasterId, Time};
-use muster_sched::Ledger;
-use muster_sched::{Scheduler, SiteGrace};
+use muster_sched::Scheduler;
 
 use crate::attempts::Attempts;
 use crate::attempts::leases::Leases;

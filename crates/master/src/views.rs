@@ -23,9 +23,9 @@ pub(crate) mod status;
 pub(crate) mod task_list;
 pub(crate) mod task_states;
 
+use muster_bookkeeping::{ActivityTable, PoolTracker, UserQueries};
 use muster_proto::Time;
 use muster_proto::machine::Deadline;
-use muster_sched::{ActivityTable, PoolTracker, UserQueries};
 
 use crate::views::event_log::LoggedSlots;
 use crate::views::load_samples::ProjectActivity;

@@ -86,7 +86,7 @@
 //! 2. Add a sample to `crates/proto/tests/proto/samples.rs` and `crates/proto/tests/proto/json.rs`.
 //!    Freeze its bytes with `MUSTER_GOLDEN=write cargo nextest run -p muster-proto`, and add a row
 //!    to `docs/internals/wire.md`.
-//! 3. Send it. Masters and foremen send from `crates/logic/sched/src/outbox.rs` or from the module that
+//! 3. Send it. Masters and foremen send from `crates/logic/bookkeeping/src/outbox.rs` or from the module that
 //!    the frame belongs to. Workers send from `crates/worker/src/parent.rs`.
 //! 4. Handle it, starting at the receiver's `handle_frame`: in
 //!    `crates/master/src/router/inputs.rs`, `crates/foreman/src/routing.rs` or

@@ -5,6 +5,7 @@ mod local;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_bookkeeping::SiteGrace;
 use muster_foreman::{Foreman, ForemanInput, SiteRules};
 use muster_master::{Master, MasterEvent};
 use muster_proto::counted::Counted;
@@ -14,7 +15,6 @@ use muster_proto::served_people::ServedPeople;
 use muster_proto::task::FileRef;
 use muster_proto::wire::QueueSize;
 use muster_proto::{Digest, Epoch, Lsn, MasterId, Resources, TaskKey, Time, WallStart};
-use muster_sched::SiteGrace;
 use muster_worker::Worker;
 
 use self::local::{foreman_effect, foreman_input, master_effect, worker_effect, worker_input};

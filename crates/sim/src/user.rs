@@ -394,7 +394,7 @@ impl Machine for User {
         match input {
             Input::Tick => self.tick(now, out),
             Input::LinkUp { link, .. } if self.checks_for_lost_tasks => {
-                out.push(muster_sched::send_now(link, DescribeQueue {}))
+                out.push(muster_bookkeeping::send_now(link, DescribeQueue {}))
             }
             Input::LinkUp { link, .. } => self.connect(link, out),
             Input::Local(LocalInput::MasterRestored) => self.checks_for_lost_tasks = true,

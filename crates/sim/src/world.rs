@@ -33,6 +33,7 @@ mod transfers;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use muster_bookkeeping::BroadcastTrees;
 use muster_proto::limits::PEER_FETCH_BYTES_MIN;
 use muster_proto::machine::{Input, Output};
 use muster_proto::outcome::Loss;
@@ -40,7 +41,7 @@ use muster_proto::peer::Role;
 use muster_proto::rng::Rng;
 use muster_proto::wire::Frame;
 use muster_proto::{Digest, LinkId, Lsn, Peer, Span, Time};
-use muster_sched::{BroadcastTrees, SmallMap};
+use muster_sched::SmallMap;
 use scheduled_event::ScheduledEvent;
 
 use crate::actor::{

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use muster_bookkeeping::{Debounce, send_now};
 use muster_proto::AttemptId;
 use muster_proto::limits::{ACTIVE_TASKS_MAX, NAME_BYTES_MAX};
 use muster_proto::space::StalledDisk;
 use muster_proto::usage::RunCost;
 use muster_proto::wire::{ActiveTask, Activity, WorkerActivity};
 use muster_proto::{LinkId, Resources, TaskKey, Time};
-use muster_sched::{Debounce, send_now};
 
 use crate::attempts::AttemptStage;
 use crate::{Effect, Worker};

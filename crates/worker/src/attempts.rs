@@ -21,6 +21,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use muster_bookkeeping::cache::inputs;
+use muster_bookkeeping::{Admission, RunClock};
 use muster_proto::features::{processor_level, suffice};
 use muster_proto::fit::Request;
 use muster_proto::limits::{
@@ -32,8 +34,6 @@ use muster_proto::outcome::{AttemptEnd, Failure, Loss, Resource, RunResult};
 use muster_proto::task::{Command, FileRef, InputFile, InputKind, TaskBody, Template};
 use muster_proto::usage::RunCost;
 use muster_proto::{AttemptId, AttemptNo, Digest, RelPath, Resources, Role, Span, TaskKey, Time};
-use muster_sched::cache::inputs;
-use muster_sched::{Admission, RunClock};
 
 use crate::devices::needs_devices;
 use crate::slot_queue::{OpenSlot, ResourceWait};
@@ -125,7 +125,7 @@ impl Worker {
             return self.report(attempt, AttemptEnd::Lost(Loss::NotServed));
         }
         if let Some(limit) = self.input_bytes_max
-            && let measured = muster_sched::input_bytes(&template, &body)
+            && let measured = muster_bookkeeping::input_bytes(&template, &body)
             && measured > limit
         {
             let failure = Failure::Exhausted { resource: Resource::Disk, measured, limit };
@@ -167,7 +167,7 @@ impl Worker {
         };
         let inputs = inputs(&attempt.template, &attempt.body);
         let input = inputs.get(&digest);
-        let bytes = muster_sched::input_bytes(&attempt.template, &attempt.body);
+        let bytes = muster_bookkeeping::input_bytes(&attempt.template, &attempt.body);
         let name = input.map(|input| input.name.clone());
         let id = attempt.id(key);
         self.end_attempt(key);

@@ -8,11 +8,11 @@
 //! An input can take up space twice: the original is in the cache, and a slot keeps its own *input
 //! copy* for later tasks.
 
+use muster_bookkeeping::input_bytes;
 use muster_proto::machine::Output;
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::space::DiskSpace;
 use muster_proto::{Span, TaskKey, Time};
-use muster_sched::input_bytes;
 
 use crate::{Effect, RunnerCommand, Worker, delete_file};
 

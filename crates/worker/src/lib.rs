@@ -56,6 +56,9 @@ pub use runner::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use muster_bookkeeping::{
+    Admission, Cache, FetchCompletion, Gates, Linger, Outbox, parent_link_status, send_now,
+};
 use muster_proto::counted::{Counted, CountedWorker};
 use muster_proto::features::{FeaturedWorker, processor_level, within_offer};
 use muster_proto::machine::{
@@ -69,10 +72,7 @@ use muster_proto::wire::{CloseCode, Frame, Offer, StatusReply, TaskCounts};
 use muster_proto::{
     AttemptId, Digest, Epoch, LinkId, Lsn, MasterId, Peer, Resources, TaskKey, TemplateId, Time,
 };
-use muster_sched::{
-    Admission, Cache, FetchCompletion, Gates, Linger, Outbox, SmallMap, parent_link_status,
-    send_now,
-};
+use muster_sched::SmallMap;
 
 use crate::attempts::{ActiveAttempt, StartPosition};
 use crate::devices::Devices;

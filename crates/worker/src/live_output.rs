@@ -1,10 +1,10 @@
 //! Answers the parent's requests for the output that a running task has written so far. The task
 //! runner does the reading.
 
+use muster_bookkeeping::send_now;
 use muster_proto::machine::Output;
 use muster_proto::wire::{OutputChunk, OutputUnavailable, ReadOutput, ReadOutputReply};
 use muster_proto::{AttemptId, LinkId, TaskKey, Time};
-use muster_sched::send_now;
 
 use crate::attempts::AttemptStage;
 use crate::{Effect, OutputRead, RunnerCommand, Worker};

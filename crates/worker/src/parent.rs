@@ -1,6 +1,7 @@
 //! The link to the parent: handles assignments, acknowledgements and cancellations, and resends the
 //! worker's state after a reconnect.
 
+use muster_bookkeeping::{send_inventory, send_now, send_results};
 use muster_proto::limits::TEMPLATES_PER_MASTER_MAX;
 use muster_proto::machine::{Gate, Output};
 use muster_proto::outcome::{AttemptEnd, Loss};
@@ -9,7 +10,6 @@ use muster_proto::wire::{
     Stop, TimeLeft,
 };
 use muster_proto::{AttemptId, Epoch, LinkId, MasterId, Peer, Span, Time};
-use muster_sched::{send_inventory, send_now, send_results};
 
 use crate::attempts::{AttemptStage, StopCause};
 use crate::{Effect, ParentLink, RunnerCommand, Worker};

@@ -3,7 +3,7 @@
 //! Usually a new attempt requests its inputs immediately, so that they arrive while other attempts
 //! run. On a full disk, attempts that each hold part of their inputs would deadlock.
 //! `park_all_but_first` therefore releases the inputs of all but one, and `admit_parked` resumes
-//! the others as [`muster_sched::Admission`] finds space.
+//! the others as [`muster_bookkeeping::Admission`] finds space.
 
 use muster_proto::TaskKey;
 

@@ -3,13 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_bookkeeping::{
+    ArrivingResult, Cache, ChildRegistry, Linger, ResultFetchEnd, ResultFetches,
+};
 use muster_proto::limits::SITE_LINGER_MAX;
 use muster_proto::machine::{Deadline, FetchResult, Urgency};
 use muster_proto::task::FileRef;
 use muster_proto::{AttemptId, AttemptNo, Digest, Epoch, LinkId, Span, TaskKey, Time};
-use muster_sched::{
-    ArrivingResult, Cache, ChildId, ChildRegistry, Counts, Linger, ResultFetchEnd, ResultFetches,
-};
+use muster_sched::{ChildId, Counts};
 
 use crate::Effect;
 use crate::links::site_links::SiteLinks;

@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use muster_bookkeeping::send_now;
 use muster_proto::limits::RECALLED_MAX;
 use muster_proto::machine::Deadline;
 use muster_proto::wire::{Backlog, Startable};
 use muster_proto::{LinkId, MasterId, Span, TaskKey, TemplateId, Time};
-use muster_sched::{ChildId, FreeShapes, send_now};
+use muster_sched::{ChildId, FreeShapes};
 
 use crate::Effect;
 use crate::attempts::leases::{LeaseStage, SiteLeases};

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use muster_bookkeeping::Cache;
 use muster_proto::outcome::RunResult;
 use muster_proto::{AttemptId, Time};
-use muster_sched::{Cache, HostRun, HostVerdict, MoveScope};
+use muster_sched::{HostRun, HostVerdict, MoveScope};
 
 use crate::attempts::leases::SiteLeases;
 use crate::links::site_rules::SitePolicy;

@@ -2,9 +2,9 @@
 //! job ended. If a task can never finish within a job, the master then fails the task instead of
 //! retrying it forever (guarantee S2).
 
+use muster_bookkeeping::{Departure, JobEnds, send_now};
 use muster_proto::wire::{CutAttempt, JobEnded};
 use muster_proto::{LinkId, Span, Time};
-use muster_sched::{Departure, JobEnds, send_now};
 
 use crate::Effect;
 use crate::attempts::leases::SiteLeases;

@@ -12,6 +12,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use muster_bookkeeping::cache::inputs;
+use muster_bookkeeping::{Admission, AttemptCounts, Cache, RunClock};
 use muster_proto::counted::Counted;
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::task::{Basis, Dependency, Policy, TaskBody, Template};
@@ -20,10 +22,7 @@ use muster_proto::{
     AttemptId, AttemptNo, Capabilities, Digest, MasterId, RelPath, Resources, Span, TaskKey,
     TemplateId, Time,
 };
-use muster_sched::cache::inputs;
-use muster_sched::{
-    Admission, AttemptCounts, Cache, ChildId, ClassId, ClassSpec, RunClock, Scheduler,
-};
+use muster_sched::{ChildId, ClassId, ClassSpec, Scheduler};
 use rustc_hash::FxHashMap;
 
 use crate::Spool;

@@ -10,11 +10,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_bookkeeping::{Cache, ChildRegistry, RunClock};
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::outcome::{Loss, RunResult};
 use muster_proto::task::{MadeInput, TaskBody, Template};
 use muster_proto::{AttemptId, AttemptNo, Epoch, Span, TaskId, TaskKey, Time};
-use muster_sched::{Cache, ChildId, ChildRegistry, RunClock};
+use muster_sched::ChildId;
 
 use crate::attempts::leases::{Lease, LeaseMap, LeaseStage, LeasedTask, SiteLeases};
 use crate::attempts::placement;

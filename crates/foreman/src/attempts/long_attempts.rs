@@ -6,11 +6,11 @@
 //! reconnects and is still running one, the foreman *adopts* that attempt by creating a lease for
 //! it.
 
+use muster_bookkeeping::Cache;
 use muster_proto::machine::{Gate, Output};
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::wire::{HeldAttempt, Inventory, Vacate};
 use muster_proto::{AttemptId, Capabilities, LinkId, Span, TaskKey, Time};
-use muster_sched::Cache;
 
 use crate::attempts::leases::{Lease, LeaseStage, SiteLeases};
 use crate::durable::journal::SpoolJournal;
@@ -142,7 +142,9 @@ pub(crate) fn resolve_precedence(
 /// Returns whether the task's options allow an earlier attempt to replace a later one. The options
 /// of an adopted lease are unknown here, so this returns `true` and leaves the check to the master.
 fn may_prefer_earlier(lease: &Lease) -> bool {
-    lease.assigned().is_none_or(|task| muster_sched::may_prefer_earlier_attempt(&task.template))
+    lease
+        .assigned()
+        .is_none_or(|task| muster_bookkeeping::may_prefer_earlier_attempt(&task.template))
 }
 
 /// Tells the parent that the attempt `held` is running, so that the parent adopts or cancels it.

@@ -1,9 +1,10 @@
 //! Handles attempts that end without a result. The foreman either retries such an attempt on
 //! another child, or gives the lease back to the parent that assigned the task.
 
+use muster_bookkeeping::Cache;
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::{AttemptId, LinkId, TaskKey};
-use muster_sched::{Cache, ChildId};
+use muster_sched::ChildId;
 
 use crate::attempts::arrivals;
 use crate::attempts::leases::{Lease, LeaseStage, SiteLeases};

@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use muster_bookkeeping::{Assignment, ChildRegistry, RunClock};
 use muster_proto::limits::PLACEMENTS_PER_CALL_MAX;
 use muster_proto::task::FileRef;
 use muster_proto::wire::{Assigned, HeldAttempt, Started};
 use muster_proto::{AttemptId, Capabilities, LinkId, MasterId, Span, TaskKey, Time};
-use muster_sched::{Assignment, ChildId, ChildRegistry, PlacementProgress, RunClock, TaskInputs};
+use muster_sched::{ChildId, PlacementProgress, TaskInputs};
 
 use crate::attempts::leases::{Lease, LeaseMap, LeaseStage, SiteLeases};
 use crate::durable::journal::SpoolJournal;

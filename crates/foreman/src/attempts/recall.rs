@@ -4,12 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use muster_bookkeeping::{Cache, ChildRegistry, RecallTimer, send_after};
 use muster_proto::batch::cut;
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::Loss;
 use muster_proto::wire::Recall;
 use muster_proto::{AttemptId, AttemptNo, LinkId, MasterId, TaskId, TaskKey, Time};
-use muster_sched::{Cache, ChildId, ChildRegistry, Placement, RecallTimer, send_after};
+use muster_sched::{ChildId, Placement};
 
 use crate::Effect;
 use crate::attempts::leases::{LeaseStage, SiteLeases};

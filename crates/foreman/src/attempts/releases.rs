@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use muster_bookkeeping::Cache;
 use muster_proto::machine::Output;
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::task::Template;
@@ -10,7 +11,6 @@ use muster_proto::wire::Revise;
 use muster_proto::wire::{Ack, Cancel, CloseCode, Stop};
 use muster_proto::{AttemptId, LinkId};
 use muster_proto::{MasterId, Span, TaskKey};
-use muster_sched::Cache;
 
 use crate::attempts::leases::{LeaseStage, SiteLeases};
 use crate::durable::journal::SpoolJournal;

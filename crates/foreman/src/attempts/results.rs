@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use muster_bookkeeping::{ArrivingResult, Cache, Outbox};
 use muster_proto::batch::cut;
 use muster_proto::limits::RESULTS_HELD_MAX;
 use muster_proto::machine::Urgency;
@@ -20,7 +21,7 @@ use muster_proto::task::FileRef;
 use muster_proto::wire::Ack;
 use muster_proto::wire::Reports;
 use muster_proto::{AttemptId, Digest, LinkId, Span, TaskKey, Time};
-use muster_sched::{ArrivingResult, Cache, ChildId, Outbox, Scheduler};
+use muster_sched::{ChildId, Scheduler};
 
 use crate::attempts::arrivals::SPOOL_BATCH;
 use crate::attempts::host_faults::AttemptWithResult;
@@ -116,7 +117,7 @@ impl Foreman {
         self.journal.hold_assignments();
         let master = attempt.key.master;
         let attempts = vec![(attempt.key.task, attempt.attempt_no)];
-        out.push(muster_sched::send_after(
+        out.push(muster_bookkeeping::send_after(
             self.journal.assign_after(),
             link,
             Ack { master, attempts },

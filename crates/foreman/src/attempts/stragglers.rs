@@ -3,10 +3,11 @@
 //! The master may limit how many tasks run at once, or how often they start. A speculative
 //! execution of a task with such a limit needs a permit from the master.
 
+use muster_bookkeeping::Cache;
 use muster_proto::outcome::Loss;
 use muster_proto::wire::Speculate;
 use muster_proto::{AttemptId, LinkId, Time};
-use muster_sched::{Cache, ChildId, Placement};
+use muster_sched::{ChildId, Placement};
 
 use crate::Effect;
 use crate::attempts::leases::SiteLeases;

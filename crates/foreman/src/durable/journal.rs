@@ -1,9 +1,9 @@
 //! Pairs the spool with its journal position. Every change to the spool goes through this wrapper,
 //! so that it is also journaled.
 
+use muster_bookkeeping::{Gates, JournalPosition};
 use muster_proto::Lsn;
 use muster_proto::machine::Output;
-use muster_sched::{Gates, JournalPosition};
 
 use crate::{Effect, Spool, SpoolEvent};
 

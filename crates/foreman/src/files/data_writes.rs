@@ -10,11 +10,11 @@
 
 use std::collections::BTreeMap;
 
+use muster_bookkeeping::{Cache, send_now};
 use muster_proto::machine::Output;
 use muster_proto::task::FileRef;
 use muster_proto::wire::{DataWritten, WriteData, WriteFailure};
 use muster_proto::{Digest, LinkId};
-use muster_sched::{Cache, send_now};
 
 use crate::links::projects::project_of;
 use crate::links::site_links::SiteLinks;

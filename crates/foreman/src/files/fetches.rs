@@ -1,9 +1,9 @@
 //! Handles finished downloads: inputs from parents, and outputs from children.
 
+use muster_bookkeeping::{FetchCompletion, ResultFetchEnd};
 use muster_proto::machine::{FetchResult, Gate, Output};
 use muster_proto::wire::DataUnavailable;
 use muster_proto::{Digest, LinkId, Time};
-use muster_sched::{FetchCompletion, ResultFetchEnd};
 
 use crate::attempts::losses;
 use crate::files::{full_disk, inputs, retention, staging};

@@ -17,10 +17,10 @@
 
 use std::collections::BTreeSet;
 
+use muster_bookkeeping::{Admission, Cache, ChildRegistry, input_bytes};
 use muster_proto::machine::{Gate, Output};
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::{AttemptId, Digest, Span, TaskKey, Time};
-use muster_sched::{Admission, Cache, ChildRegistry, input_bytes};
 
 use crate::attempts::leases::{Lease, LeaseMap, LeaseStage, SiteLeases};
 use crate::attempts::leases_ahead;

@@ -6,10 +6,10 @@
 
 use std::sync::Arc;
 
+use muster_bookkeeping::Cache;
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Failure, Loss, RunResult};
 use muster_proto::{Digest, LinkId, Role, TaskKey};
-use muster_sched::Cache;
 
 use crate::Effect;
 use crate::attempts::leases::{Lease, LeaseMap, LeaseStage, SiteLeases};

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use muster_bookkeeping::{Cache, send_after};
 use muster_proto::batch::cut;
 use muster_proto::limits::ABSENT_MASTER_GRACE;
 use muster_proto::task::FileRef;
 use muster_proto::wire::{Inventory, RetainFiles, Retention};
 use muster_proto::{Digest, LinkId, MasterId, Peer, Role, Time};
-use muster_sched::{Cache, send_after};
 
 use crate::durable::journal::SpoolJournal;
 use crate::links::parent_links::ParentLinks;

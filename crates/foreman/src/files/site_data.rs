@@ -7,11 +7,11 @@
 
 use std::collections::BTreeMap;
 
+use muster_bookkeeping::{Cache, send_after, send_now};
 use muster_proto::machine::Output;
 use muster_proto::task::FileRef;
 use muster_proto::wire::{DataUnavailable, FindData, FoundData, RetainFiles, Retention};
 use muster_proto::{Digest, LinkId, MasterId, RelPath};
-use muster_sched::{Cache, send_after, send_now};
 
 use crate::attempts::arrivals::SiteArrivals;
 use crate::durable::journal::SpoolJournal;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use muster_bookkeeping::Cache;
 use muster_proto::TaskKey;
-use muster_sched::Cache;
 
 use crate::Effect;
 use crate::attempts::leases::{Lease, LeaseStage, SiteLeases};

@@ -3,11 +3,11 @@
 //! If the foreman has no lease for an attempt in an inventory, it either cancels the attempt or
 //! adopts it by creating a lease.
 
+use muster_bookkeeping::Departure;
 use muster_proto::machine::Output;
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{CloseCode, Inventory, Offer, Pools};
 use muster_proto::{AttemptId, LinkId, Peer, Role, Span, Time};
-use muster_sched::Departure;
 
 use crate::attempts::leases::SiteLeases;
 use crate::attempts::{job_ends, long_attempts, losses, placement};

@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_bookkeeping::send_now;
 use muster_proto::machine::Output;
 use muster_proto::wire::{CloseCode, CopyStarted, MasterProcess};
 use muster_proto::{LinkId, MasterId, Time};
-use muster_sched::send_now;
 
 use crate::durable::journal::SpoolJournal;
 use crate::{Effect, Spool, SpoolEvent};

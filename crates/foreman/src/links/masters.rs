@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use muster_bookkeeping::{Cache, send_now};
 use muster_proto::task::Template;
 use muster_proto::wire::{Drains, RetireTemplates};
 use muster_proto::{Epoch, LinkId, MasterId, TemplateId, Time, WallStart};
-use muster_sched::{Cache, send_now};
 
 use crate::Effect;
 use crate::attempts::leases::SiteLeases;

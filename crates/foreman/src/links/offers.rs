@@ -5,12 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_bookkeeping::Cache;
 use muster_proto::counted::CountedWorker;
 use muster_proto::features::{FeaturedWorker, within_offer};
 use muster_proto::limits::{COUNTED_WORKERS_MAX, SHAPES_MAX, WORKERS_PER_SHAPE_MAX};
 use muster_proto::wire::{Offer, ReserveOffer};
 use muster_proto::{Capabilities, LinkId, Peer, Resources, Role, Time};
-use muster_sched::{Cache, ChildId, Scheduler};
+use muster_sched::{ChildId, Scheduler};
 
 use crate::Effect;
 use crate::files::full_disk::DiskPressure;

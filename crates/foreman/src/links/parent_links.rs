@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use muster_bookkeeping::send_after;
 use muster_proto::wire::{Offer, WaitingTasks};
 use muster_proto::{LinkId, Lsn, MasterId, Peer};
-use muster_sched::send_after;
 
 use crate::Effect;
 

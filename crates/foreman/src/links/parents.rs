@@ -89,7 +89,13 @@ impl Foreman {
         held.sort_unstable_by_key(|held| held.attempt);
         // The list is not final while a restarted foreman still waits to hear from its children.
         let settled = self.awaited_inventories.is_none();
-        muster_sched::send_inventory(link, held, settled, Gate::Durable(self.journal.last()), out);
+        muster_bookkeeping::send_inventory(
+            link,
+            held,
+            settled,
+            Gate::Durable(self.journal.last()),
+            out,
+        );
     }
 
     /// Accepts the leases in an `Assign` frame, and their templates.
@@ -263,7 +269,7 @@ fn send_results(journal: &SpoolJournal, link: LinkId, peer: &Peer, out: &mut Vec
     let results = journal.spool().results.iter();
     let results =
         results.filter(|(attempt, _)| is_routed_through(journal.spool(), attempt.key.master, peer));
-    muster_sched::send_results(link, results, Gate::Durable(journal.last()), out);
+    muster_bookkeeping::send_results(link, results, Gate::Durable(journal.last()), out);
 }
 
 fn is_routed_through(spool: &Spool, master: MasterId, peer: &Peer) -> bool {

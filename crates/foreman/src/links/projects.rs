@@ -5,9 +5,9 @@
 //! project. The old project is then marked as *replaced*, and its tasks run only while no other
 //! tasks wait.
 
+use muster_bookkeeping::{AwaitedInventories, Cache, ChildRegistry, send_now};
 use muster_proto::wire::ProjectInfo;
 use muster_proto::{LinkId, MasterId, Peer, Role, TaskKey, Time};
-use muster_sched::{AwaitedInventories, Cache, ChildRegistry, send_now};
 
 use crate::attempts::leases::{LeaseStage, SiteLeases};
 use crate::attempts::placement;

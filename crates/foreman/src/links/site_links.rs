@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_bookkeeping::{ChildRegistry, Outbox};
 use muster_proto::outcome::{AttemptEnd, AttemptReport, Loss};
 use muster_proto::{AttemptId, AttemptNo, LinkId, MasterId, TaskKey, Time};
-use muster_sched::{ChildRegistry, Outbox};
 
 use crate::links::masters::KnownMaster;
 use crate::links::parent_links::ParentLinks;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use muster_bookkeeping::{Cache, ChildRegistry, PoolTracker};
 use muster_proto::outcome::Loss;
 use muster_proto::reason::NoteKind;
 use muster_proto::served_people::OWNER;
@@ -13,7 +14,7 @@ use muster_proto::task::Template;
 use muster_proto::usage::Budget;
 use muster_proto::wire::{DrainWindow, Offer, WaitingTasks};
 use muster_proto::{LinkId, MasterId, Resources, TaskKey};
-use muster_sched::{Cache, ChildId, ChildRegistry, PoolTracker, Scheduler};
+use muster_sched::{ChildId, Scheduler};
 
 use crate::Spool;
 use crate::attempts::leases::{Lease, LeaseStage, SiteLeases};

@@ -2,10 +2,10 @@
 //!
 //! When the master returns, it needs to learn what has happened to each of the reserve's tasks.
 
+use muster_bookkeeping::send_after;
 use muster_proto::batch::cut;
 use muster_proto::wire::Inventory;
 use muster_proto::{LinkId, MasterId};
-use muster_sched::send_after;
 
 use crate::durable::reserves::ReserveEvent;
 use crate::{Effect, Foreman};

@@ -7,12 +7,12 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_bookkeeping::Cache;
 use muster_proto::limits::RESULTS_HELD_MAX;
 use muster_proto::machine::Urgency;
 use muster_proto::task::{FileRef, Template};
 use muster_proto::wire::Assigned;
 use muster_proto::{Digest, LinkId, Span, TemplateId, Time};
-use muster_sched::Cache;
 
 use crate::durable::reserves::ReserveEntry;
 use crate::{Effect, Foreman};

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use muster_bookkeeping::{ActivityTable, ChildRegistry, Debounce, KnownWorkers, send_now};
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::machine::Deadline;
 use muster_proto::phase::Phase;
 use muster_proto::wire::{Activity, ActivitySummary, Load, SiteActivity, WorkerKey};
 use muster_proto::{LinkId, MasterId, Peer, Time};
-use muster_sched::{ActivityTable, ChildRegistry, Debounce, KnownWorkers, send_now};
 
 use crate::Effect;
 use crate::attempts::leases::{Lease, LeaseStage, SiteLeases};

@@ -1,10 +1,11 @@
 //! Reports demand to pools. Also reports the pools' capacity and state to the parents.
 
+use muster_bookkeeping::{PoolTracker, send_now};
 use muster_proto::LinkId;
 use muster_proto::limits::POOL_NOTES_MAX;
 use muster_proto::reason::NoteKind;
 use muster_proto::wire::{Demand, PoolCapacity, PoolNote, Pools, WaitingTasks};
-use muster_sched::{PoolTracker, Scheduler, send_now};
+use muster_sched::Scheduler;
 
 use crate::Effect;
 use crate::links::offers::ChildOffers;

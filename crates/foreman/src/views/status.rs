@@ -1,14 +1,14 @@
 //! Answers status queries, and relays requests for the live output of tasks.
 
+use muster_bookkeeping::{
+    ChildRegistry, SiteReplies, UserAnswer, host_notes, parent_link_status, send_now,
+};
 use muster_proto::reason::{NoteKind, Sentence};
 use muster_proto::wire::{
     Answer, Frame, Inspect, InspectReply, OutputUnavailable, Question, ReadOutput, StatusReply,
     TaskCounts,
 };
 use muster_proto::{LinkId, TaskKey, Time};
-use muster_sched::{
-    ChildRegistry, SiteReplies, UserAnswer, host_notes, parent_link_status, send_now,
-};
 
 use crate::attempts::leases::{LeaseMap, LeaseStage};
 use crate::links::site_rules;

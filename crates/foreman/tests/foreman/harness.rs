@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use muster_bookkeeping::LINGER_DEADLINE;
 use muster_foreman::{
     DataRequest, Effect, Foreman, ForemanConfig, LocalRequest, SiteRules, SiteState, SpoolEvent,
 };
@@ -16,7 +17,6 @@ use muster_proto::wire::{Ack, Assign, Assigned, Cancel, CloseCode, Frame};
 use muster_proto::{
     Digest, Epoch, LinkId, Lsn, MasterId, Peer, Role, Span, TemplateId, Time, WallStart,
 };
-use muster_sched::LINGER_DEADLINE;
 
 pub use muster_testkit::samples::{
     FrameSummary, MASTER, TaskAttempt, attempt_no, digest, file, first, peer, ran, reports,

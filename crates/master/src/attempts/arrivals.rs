@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_bookkeeping::{ArrivingResult, ChildRegistry, ResultFetches};
 use muster_proto::machine::Urgency;
 use muster_proto::outcome::RunResult;
 use muster_proto::{Digest, TaskId};
-use muster_sched::{ArrivingResult, ChildRegistry, ResultFetches};
 
 use crate::Effect;
 use crate::attempts::live_tasks::{LiveTasks, TaskStage};

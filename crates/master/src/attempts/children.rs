@@ -2,9 +2,10 @@
 //! leased to that child, the master normally confirms the lease. Otherwise the master either
 //! *refuses* (cancels) the attempt, or adopts it by making it the task's current lease.
 
+use muster_bookkeeping::RunClock;
 use muster_proto::wire::HeldAttempt;
 use muster_proto::{AttemptId, LinkId, Peer, Span, TaskKey, Time};
-use muster_sched::{ChildId, RunClock};
+use muster_sched::ChildId;
 
 use crate::attempts::Attempts;
 use crate::attempts::leases::Leases;

@@ -19,6 +19,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_bookkeeping::{ArrivingResult, ChildRegistry, send_after};
 use muster_proto::limits::{WRITE_TRIES_MAX, WRITING_TASKS_MAX};
 use muster_proto::machine::{Deadline, Urgency};
 use muster_proto::outcome::{Failure, ReturnedFile, RunResult};
@@ -27,7 +28,6 @@ use muster_proto::wire::{
     DataWritten, FileVersion, FileWrite, StorageKind, WriteData, WriteFailure,
 };
 use muster_proto::{Digest, LinkId, Span, TaskId, Time};
-use muster_sched::{ArrivingResult, ChildRegistry, send_after};
 
 use crate::attempts::checkpoints::is_interruption;
 use crate::attempts::leases::Leases;

@@ -21,13 +21,13 @@
 
 use std::collections::BTreeMap;
 
+use muster_bookkeeping::{Departure, JobEnds, PoolTracker};
 use muster_proto::fit::TimeNeed;
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::{Failure, Loss, Outcome, OutcomeKind};
 use muster_proto::reason::NoteKind;
 use muster_proto::wire::{CutAttempt, JobEnd, JobEndCause, JobEnded};
 use muster_proto::{LinkId, Span, TaskId, TaskKey, Time};
-use muster_sched::{Departure, JobEnds, PoolTracker};
 
 use crate::attempts::Attempts;
 use crate::attempts::leases::Leases;

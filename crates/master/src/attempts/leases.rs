@@ -7,15 +7,15 @@
 
 use std::collections::BTreeMap;
 
+use muster_bookkeeping::{
+    ArrivingResult, Assignment, AttemptCounts, ChildRegistry, Outbox, RecallTimer, RunClock,
+};
 use muster_proto::limits::PLACEMENTS_PER_CALL_MAX;
 use muster_proto::machine::Deadline;
 use muster_proto::task::FileRef;
 use muster_proto::wire::Assigned;
 use muster_proto::{AttemptId, AttemptNo, LinkId, Span, TaskId, TaskKey, Time};
-use muster_sched::{
-    ArrivingResult, Assignment, AttemptCounts, ChildId, ChildRegistry, Outbox, PlacementProgress,
-    RecallTimer, RunClock, Scheduler, TaskInputs,
-};
+use muster_sched::{ChildId, PlacementProgress, Scheduler, TaskInputs};
 
 use crate::attempts::ahead_table::LeasesAhead;
 use crate::attempts::arrivals::Arrivals;

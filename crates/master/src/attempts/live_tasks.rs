@@ -2,8 +2,9 @@
 //!
 //! This state is kept only in memory. It therefore covers only the current epoch.
 
+use muster_bookkeeping::{ArrivingResult, RunClock};
 use muster_proto::{AttemptId, AttemptNo, Epoch, TaskId, TemplateId};
-use muster_sched::{ArrivingResult, ChildId, RunClock, SeqMap};
+use muster_sched::{ChildId, SeqMap};
 
 use crate::DurableState;
 use crate::attempts::suspects::WorkerDeaths;
@@ -121,9 +122,9 @@ impl LiveTasks {
         // Reject an older attempt at a task that runs in the user's directory, because the newer
         // attempt may already have overwritten its files.
         if is_superseded
-            && state
-                .task_with_template(key.task)
-                .is_some_and(|(template, _)| !muster_sched::may_prefer_earlier_attempt(template))
+            && state.task_with_template(key.task).is_some_and(|(template, _)| {
+                !muster_bookkeeping::may_prefer_earlier_attempt(template)
+            })
         {
             return false;
         }

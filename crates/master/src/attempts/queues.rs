@@ -3,11 +3,12 @@
 //! A task's class follows from its template. To give a task other resources, for example more
 //! memory, the master queues it under a variant.
 
+use muster_bookkeeping::ChildRegistry;
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::{Outcome, RunResult};
 use muster_proto::task_set::TaskSet;
 use muster_proto::{TaskId, TemplateId, Time};
-use muster_sched::{ChildId, ChildRegistry, ClassId, Scheduler};
+use muster_sched::{ChildId, ClassId, Scheduler};
 
 use crate::attempts::checkpoints::BackOffs;
 use crate::attempts::job_ends::JobEndTracker;

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use muster_bookkeeping::send_after;
 use muster_proto::wire::Recall;
 use muster_proto::{TaskId, Time};
-use muster_sched::{ChildId, send_after};
+use muster_sched::ChildId;
 
 use crate::Effect;
 use crate::attempts::leases::Leases;

@@ -5,11 +5,12 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use muster_bookkeeping::{AwaitedInventories, ChildRegistry};
 use muster_proto::limits::{FOREMAN_GRACE, PLACEMENTS_PER_CALL_MAX};
 use muster_proto::machine::Deadline;
 use muster_proto::reason::Restart;
 use muster_proto::{TaskId, Time};
-use muster_sched::{AwaitedInventories, ChildId, ChildRegistry};
+use muster_sched::ChildId;
 
 use crate::DurableState;
 

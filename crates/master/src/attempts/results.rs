@@ -18,12 +18,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use muster_bookkeeping::{ArrivingResult, ChildRegistry};
 use muster_proto::machine::Urgency;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind, RunResult};
 use muster_proto::task::FileRef;
 use muster_proto::wire::Started;
 use muster_proto::{AttemptId, Digest, LinkId, Span, TaskId, Time};
-use muster_sched::{ArrivingResult, ChildId, ChildRegistry};
+use muster_sched::ChildId;
 
 use crate::attempts::Attempts;
 use crate::attempts::checkpoints::{continue_task, is_interruption, keep_for_retry};

@@ -11,12 +11,12 @@
 //! `docs/decisions/0013-identifiers.md` lists all identifiers, and explains why none is ever
 //! reused.
 
+use muster_bookkeeping::{ChildRegistry, send_after};
 use muster_proto::limits::{TAKE_OVER_EPOCHS, TASK_NUMBER_MAX};
 use muster_proto::machine::Output;
 use muster_proto::rng::Rng;
 use muster_proto::wire::{CloseCode, CopyStarted, MasterProcess, RaiseEpoch};
 use muster_proto::{Epoch, Incarnation, LinkId, Role, Time};
-use muster_sched::{ChildRegistry, send_after};
 
 use crate::attempts::template_numbers::TemplateNumbers;
 use crate::journal::MasterJournal;

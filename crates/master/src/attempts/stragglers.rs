@@ -7,10 +7,11 @@
 //! An attempt whose result is being uploaded slowly gets a speculative execution too. The upload
 //! continues until the speculative execution has succeeded.
 
+use muster_bookkeeping::RunClock;
 use muster_proto::outcome::Loss;
 use muster_proto::wire::Speculate;
 use muster_proto::{AttemptId, Capabilities, LinkId, TaskKey, Time};
-use muster_sched::{ChildId, Placement, RunClock};
+use muster_sched::{ChildId, Placement};
 
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;

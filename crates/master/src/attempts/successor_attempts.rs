@@ -7,8 +7,9 @@
 
 use std::collections::BTreeMap;
 
+use muster_bookkeeping::RunClock;
 use muster_proto::{AttemptId, AttemptNo, Span, TaskId, Time};
-use muster_sched::{ChildId, RunClock};
+use muster_sched::ChildId;
 
 use crate::attempts::Attempts;
 use crate::attempts::leases::Leases;

@@ -9,13 +9,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use muster_bookkeeping::ChildRegistry;
 use muster_proto::allocation::AllocationMode;
 use muster_proto::features::{PROCESSOR, suffice};
 use muster_proto::fit::TimeNeed;
 use muster_proto::outcome::RunResult;
 use muster_proto::task::Template;
 use muster_proto::{Capabilities, Resources, TaskId, TemplateId};
-use muster_sched::{ChildRegistry, Scheduler};
+use muster_sched::Scheduler;
 
 use crate::attempts::allocation::CategoryUsage;
 use crate::attempts::live_tasks::LiveTasks;

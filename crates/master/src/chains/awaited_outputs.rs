@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_bookkeeping::ChildRegistry;
 use muster_proto::limits::FOREMAN_GRACE;
 use muster_proto::machine::Deadline;
 use muster_proto::task::InputFile;
 use muster_proto::{Digest, Peer, TaskId, Time};
-use muster_sched::ChildRegistry;
 
 use crate::DurableState;
 use crate::attempts::Attempts;

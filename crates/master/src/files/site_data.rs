@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_bookkeeping::{ChildRegistry, send_now};
 use muster_proto::batch::cut;
 use muster_proto::machine::Output;
 use muster_proto::served_people::OWNER;
@@ -15,7 +16,6 @@ use muster_proto::wire::{
     DataPaths, DataUnavailable, DataWritten, FindData, FoundData, Frame, WriteData, WriteFailure,
 };
 use muster_proto::{Digest, LinkId, Span};
-use muster_sched::{ChildRegistry, send_now};
 
 use crate::files::site_outputs::{foreman_peer, is_site_disconnected, link_to_holder};
 use crate::journal::MasterJournal;

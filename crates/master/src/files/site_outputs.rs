@@ -7,11 +7,12 @@
 //! A worker that is connected directly to the master has no foreman to hold its outputs. They are
 //! tracked here too, with the worker as their holder, but the files are in the master's store.
 
+use muster_bookkeeping::ChildRegistry;
 use muster_proto::machine::Urgency;
 use muster_proto::task::FileRef;
 use muster_proto::wire::Retention;
 use muster_proto::{Digest, LinkId, Peer, Role};
-use muster_sched::{ChildId, ChildRegistry};
+use muster_sched::ChildId;
 
 use crate::attempts::results::ReportedResult;
 use crate::files::{Files, Sites};

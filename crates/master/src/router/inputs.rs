@@ -1,9 +1,9 @@
 //! Implements `Machine` for the master: dispatches each input and each frame to its handler.
 
+use muster_bookkeeping::{send_after, send_now};
 use muster_proto::machine::{Deadline, Input, Machine, Output, Relation, StoreEvent};
 use muster_proto::wire::{CancelTasks, CancelWaiting, CloseCode, Frame, KeysReleased, StopTasks};
 use muster_proto::{LinkId, Time};
-use muster_sched::{send_after, send_now};
 
 use crate::attempts::Attempts;
 use crate::attempts::leases::Leases;

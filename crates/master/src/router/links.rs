@@ -1,9 +1,9 @@
 //! Handles connections and disconnections, and the offers and inventories of children.
 
+use muster_bookkeeping::Departure;
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{Inventory, Offer};
 use muster_proto::{LinkId, Peer, Role, Span, Time};
-use muster_sched::Departure;
 
 use crate::attempts::children::{clear_lessee, disconnect_child};
 use crate::attempts::leases::Leases;

@@ -1,12 +1,12 @@
 //! Routes read-only queries from users and the driver to the `views` module.
 
+use muster_bookkeeping::send_now;
 use muster_proto::machine::Output;
 use muster_proto::reason::CurrentState;
 use muster_proto::wire::{
     Answer, ExplainSubject, Inspect, InspectReply, Question, ReadOutput, TaskCounts,
 };
 use muster_proto::{LinkId, TaskId, Time};
-use muster_sched::send_now;
 
 use crate::attempts::leases::Leases;
 use crate::views::event_log::log_pools;

@@ -6,11 +6,12 @@
 
 use std::sync::Arc;
 
+use muster_bookkeeping::ResultFetchEnd;
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Loss, Outcome, RunResult};
 use muster_proto::wire::Reports;
 use muster_proto::{AttemptId, Digest, LinkId, TaskId, Time};
-use muster_sched::{ChildId, ResultFetchEnd};
+use muster_sched::ChildId;
 
 use crate::attempts::live_tasks::TaskStage;
 use crate::attempts::losses::suspend_for_output;

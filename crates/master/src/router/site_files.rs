@@ -3,9 +3,10 @@
 //! it is lost. The master tracks both kinds in `site_outputs`. A data file also has an entry in
 //! `data_paths`.
 
+use muster_bookkeeping::send_after;
 use muster_proto::wire::{DataUnavailable, DataWritten, FoundData};
 use muster_proto::{Digest, LinkId, TaskId, Time};
-use muster_sched::{ChildId, send_after};
+use muster_sched::ChildId;
 
 use crate::attempts::live_tasks::TaskStage;
 use crate::chains::recompute::plan_recomputation;

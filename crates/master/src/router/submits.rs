@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use muster_bookkeeping::{send_after, send_now};
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::machine::Output;
 use muster_proto::task::TaskBody;
@@ -10,7 +11,6 @@ use muster_proto::wire::{
     self, CloseCode, Frame, KeyedTasks, Retried, RetryChanged, Submit, SubmitRefusal, TaskGroup,
 };
 use muster_proto::{LinkId, TaskId, Time};
-use muster_sched::{send_after, send_now};
 
 use crate::users::accept_submit::{
     Sender, accept_tasks, answer_known_session, check_submit, number_group,

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
+use muster_bookkeeping::send_after;
 use muster_proto::machine::Output;
 use muster_proto::task::{Dependency, TaskBody, Template};
 use muster_proto::wire::{self, CloseCode, QueueSize, Submit, SubmitRefusal, TaskGroup};
 use muster_proto::{Capabilities, LinkId, TaskId, Time};
-use muster_sched::send_after;
 
 use crate::attempts::Attempts;
 use crate::attempts::variants::Variants;

@@ -6,12 +6,12 @@
 
 use std::collections::VecDeque;
 
+use muster_bookkeeping::send_after;
 use muster_proto::limits::PLACEMENTS_PER_CALL_MAX;
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task::FailureLimit;
 use muster_proto::wire::Cancelled;
 use muster_proto::{LinkId, Lsn, TaskId, Time};
-use muster_sched::send_after;
 
 use super::spared_tasks::SparedTasks;
 use crate::attempts::checkpoints::cancelled_outcome;

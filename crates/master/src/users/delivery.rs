@@ -8,6 +8,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use muster_bookkeeping::send_after;
 use muster_proto::batch::cut_small;
 use muster_proto::limits::OUTCOMES_OUT_MAX;
 use muster_proto::machine::Output;
@@ -15,7 +16,6 @@ use muster_proto::outcome::Outcome;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{CloseCode, Outcomes, Watch};
 use muster_proto::{Digest, LinkId, TaskId};
-use muster_sched::send_after;
 
 use crate::journal::MasterJournal;
 use crate::users::ownership::Person;

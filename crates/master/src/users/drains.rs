@@ -1,9 +1,10 @@
 //! Drains: time windows, set by a user, in which a host or site gets none of this master's tasks.
 
+use muster_bookkeeping::{ChildRegistry, send_after};
 use muster_proto::reason::NoteKind;
 use muster_proto::wire::{DrainChange, Drains};
 use muster_proto::{LinkId, Role, Time, WallStart};
-use muster_sched::{ChildRegistry, Scheduler, send_after};
+use muster_sched::Scheduler;
 
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};

@@ -1,8 +1,8 @@
 //! The name and owner of the master's project, and how they are announced to foremen.
 
+use muster_bookkeeping::send_after;
 use muster_proto::LinkId;
 use muster_proto::wire::ProjectInfo;
-use muster_sched::send_after;
 
 use crate::Effect;
 use crate::journal::MasterJournal;

@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_bookkeeping::send_after;
 use muster_proto::limits::{BATCH_MAX, SUBMITS_BYTES_MAX};
 use muster_proto::reason::Explanation;
 use muster_proto::submit::{RowRange, Rows, SubmitKey};
@@ -18,7 +19,6 @@ use muster_proto::task::Template;
 use muster_proto::task_set::{TaskRange, TaskSet};
 use muster_proto::wire::{QuerySubmit, SubmitInfo, SubmitProgress, SubmitRecord};
 use muster_proto::{LinkId, Span, TaskId, TemplateId};
-use muster_sched::send_after;
 use serde::{Deserialize, Serialize};
 
 use crate::journal::MasterJournal;

@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use muster_bookkeeping::send_after;
 use muster_proto::limits::{BATCH_MAX, RANGES_MAX, SITES_LISTED_MAX};
 use muster_proto::submit::SubmitKey;
 use muster_proto::task::{DependencyKind, TaskChanges, Template};
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{UpdateTasks, Updated};
 use muster_proto::{LinkId, TaskId, TemplateId};
-use muster_sched::send_after;
 
 use crate::attempts::Attempts;
 use crate::journal::MasterJournal;

@@ -1,8 +1,9 @@
 //! Reports demand to pools. Also tells users why pools are not starting workers.
 
+use muster_bookkeeping::{ChildRegistry, PoolTracker, send_now};
 use muster_proto::reason::{IdlePool, Note, NoteKind, Sentence};
 use muster_proto::{LinkId, TaskKey};
-use muster_sched::{ChildRegistry, PoolTracker, Scheduler, send_now};
+use muster_sched::Scheduler;
 
 use crate::Effect;
 

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_bookkeeping::{ChildRegistry, PoolTracker};
 use muster_proto::logs::event::LoggedWorkers;
 use muster_proto::{Resources, TaskId};
-use muster_sched::{ChildId, ChildRegistry, PoolTracker, Scheduler};
+use muster_sched::{ChildId, Scheduler};
 
 use crate::journal::MasterJournal;
 use crate::{Effect, LogEvent};

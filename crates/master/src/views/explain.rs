@@ -1,6 +1,7 @@
 //! Collects the state and history of a task or file for `muster explain`. The client formats the
 //! text.
 
+use muster_bookkeeping::PoolTracker;
 use muster_proto::limits::EXPLAINED_MAX;
 use muster_proto::protection::Unconfinable;
 use muster_proto::reason::{CurrentState, Explanation, FileKeeper, TaskEnd, Wait, WaitCause};
@@ -8,7 +9,7 @@ use muster_proto::task::Template;
 use muster_proto::task::{Command, InputFile};
 use muster_proto::wire::ExplainReply;
 use muster_proto::{Digest, Peer, TaskId, Time, WallStart};
-use muster_sched::{ChildId, PoolTracker, WaitReason};
+use muster_sched::{ChildId, WaitReason};
 
 use crate::DurableState;
 use crate::attempts::data_writes::unwritten_destinations;

@@ -4,12 +4,12 @@
 //!
 //! Queries about the past go to the event log as a `LogQuestion`.
 
+use muster_bookkeeping::SiteReplies;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::phase::Phase;
 use muster_proto::task_set::TaskRange;
 use muster_proto::wire::{KnownState, LogPosition, Overview, WaitingQueue};
 use muster_proto::{Role, TaskId, Time};
-use muster_sched::SiteReplies;
 
 use crate::LISTED_MAX;
 use crate::users::submit_table::submit_progress;

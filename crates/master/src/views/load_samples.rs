@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use muster_bookkeeping::{ActivityTable, Debounce};
 use muster_proto::logs::load_history::LoadSample;
 use muster_proto::machine::Deadline;
 use muster_proto::phase::PhaseCounts;
 use muster_proto::{Span, Time, WallStart};
-use muster_sched::{ActivityTable, Debounce};
 
 use crate::DurableState;
 use crate::attempts::leases::Leases;

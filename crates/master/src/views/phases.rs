@@ -1,11 +1,11 @@
 //! Counts and selects tasks by phase, the state that users see (queued, staging, running and so
 //! on). For a leased task, the phase comes from the activity reports of the master's children.
 
+use muster_bookkeeping::ActivityTable;
 use muster_proto::TaskId;
 use muster_proto::phase::{Phase, PhaseCounts};
 use muster_proto::task_set::{TaskRange, tasks_of};
 use muster_proto::wire::{ActivitySummary, KnownState, Load, SiteActivity};
-use muster_sched::ActivityTable;
 
 use crate::DurableState;
 use crate::attempts::leases::Leases;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_bookkeeping::{PoolTracker, SiteReplies, UserAnswer, host_notes};
 use muster_proto::logs::core_times::CoreTimes;
 use muster_proto::peer::is_name;
 use muster_proto::reason::{NoteKind, Sentence};
@@ -11,7 +12,6 @@ use muster_proto::wire::{
     StatusReply, TaskCounts,
 };
 use muster_proto::{LinkId, Role, TaskId, Time, WallStart};
-use muster_sched::{PoolTracker, SiteReplies, UserAnswer, host_notes};
 
 use crate::DurableState;
 use crate::attempts::arrivals::Arrivals;

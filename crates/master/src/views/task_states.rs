@@ -3,12 +3,12 @@
 //! A client derives its exit code from these answers, and 0 must mean that every task is known to
 //! have succeeded (guarantee M12). The answers therefore use only state that survives a crash.
 
+use muster_bookkeeping::{send_after, send_now};
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::outcome::Outcome;
 use muster_proto::task_set::TaskRange;
 use muster_proto::wire::{KnownState, QueueInfo, QueueSize, StateRange, TaskStates};
 use muster_proto::{LinkId, TaskId};
-use muster_sched::{send_after, send_now};
 
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect};

@@ -1,9 +1,9 @@
 //! Tests for long attempts at disconnected sites: how long the master waits before it leases the
 //! task elsewhere (the grace time, guarantee F5), and which attempt continues if the site returns.
 
+use muster_bookkeeping::SiteGrace;
 use muster_proto::limits::{FOREMAN_GRACE, FOREMAN_GRACE_MAX};
 use muster_proto::{LinkId, Role, Span};
-use muster_sched::SiteGrace;
 use muster_testkit::samples::first;
 
 use crate::harness::{Harness, cancelled, peer, template};

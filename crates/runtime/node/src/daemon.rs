@@ -40,8 +40,8 @@ use crate::driver::{Acceptor, DriverError};
 
 pub use crate::driver::ProjectRules;
 pub use catalog::CATALOG_PORT;
+pub use muster_bookkeeping::SiteGrace;
 pub use muster_master::ReservePolicy;
-pub use muster_sched::SiteGrace;
 use muster_transport::endpoint::{EndpointError, LinkRate, Listener, listen};
 use muster_transport::identity::{Credentials, IdentityError};
 pub use read_journal::read_spool;

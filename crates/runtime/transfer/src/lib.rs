@@ -34,10 +34,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use muster_bookkeeping::BroadcastTrees;
 use muster_proto::wire::CloseCode;
 use muster_proto::wire::bulk::SitePeer;
 use muster_proto::{Digest, Peer, Role};
-use muster_sched::BroadcastTrees;
 use muster_transport::endpoint::{Link, LinkStatistics};
 use tokio::sync::Notify;
 use tokio::time::timeout;

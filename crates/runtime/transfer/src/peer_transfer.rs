@@ -2,7 +2,7 @@
 //! with the number of workers.
 //!
 //! Before a worker requests a large file from its parent, it asks which workers of its site have
-//! the file or are receiving it (see [`muster_sched::BroadcastTrees`]). The parent sends any parts
+//! the file or are receiving it (see [`muster_bookkeeping::BroadcastTrees`]). The parent sends any parts
 //! that these workers cannot provide. No part is transferred twice, and every part is verified
 //! regardless of its sender.
 //!

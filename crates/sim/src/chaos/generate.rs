@@ -9,13 +9,13 @@ mod users;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use muster_bookkeeping::SiteGrace;
 use muster_foreman::SiteRules;
 use muster_proto::counted::Counted;
 use muster_proto::features::PROCESSOR;
 use muster_proto::nodes::JobLayout;
 use muster_proto::rng::Rng;
 use muster_proto::{MasterId, Peer, Resources, Role, Span};
-use muster_sched::SiteGrace;
 
 use crate::actor::{ActorId, ActorSpec};
 use crate::chaos::fault_plan::FaultPlan;

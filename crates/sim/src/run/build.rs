@@ -245,7 +245,7 @@ impl ScenarioBuilder<'_> {
                     reserve: Span((spec.reserve_hours * 3.6e9) as u64),
                     ..Default::default()
                 },
-                site_grace: muster_sched::SiteGrace::default(),
+                site_grace: muster_bookkeeping::SiteGrace::default(),
                 name: name.clone(),
                 seed: self.rng.next(),
                 cache_bytes_max: spec.cache.0,

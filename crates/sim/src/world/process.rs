@@ -6,10 +6,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use muster_bookkeeping::BroadcastTrees;
 use muster_proto::machine::Input;
 use muster_proto::peer::Role;
 use muster_proto::{Digest, Span, Time};
-use muster_sched::{BroadcastTrees, SmallMap};
+use muster_sched::SmallMap;
 
 use crate::actor::{ActorId, LocalInput, Observation, Observer, OperatorAction, RoleStateMachine};
 use crate::disk::{Backup, SimulatedJournal};

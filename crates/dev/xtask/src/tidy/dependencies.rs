@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::Finding;
 
 /// The pure crates, which must not do IO: the state machines and their building blocks.
-pub const PURE: [&str; 10] = [
+pub const PURE: [&str; 12] = [
     "proto", "sched", "master", "foreman", "worker", "catalog", "standby", "pool", "sim", "report",
 ];
 

@@ -5,11 +5,12 @@
 
 use std::sync::Arc;
 
+use muster_bookkeeping::{PoolTracker, send_after};
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::task::FailureLimit;
 use muster_proto::wire::{Reserve, ReserveBatch};
 use muster_proto::{LinkId, Peer, TaskId, Time};
-use muster_sched::{ChildId, PoolTracker, send_after};
+use muster_sched::ChildId;
 
 use super::plan::Planner;
 use super::{ReserveSite, Reserves};

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
+use muster_bookkeeping::ChildRegistry;
 use muster_proto::limits::FOREMAN_GRACE;
 use muster_proto::reason::NoteKind;
 use muster_proto::{LinkId, Peer, Span, TaskId, Time};
-use muster_sched::ChildRegistry;
 
 use super::{ReserveSite, Reserves};
 use crate::DurableState;

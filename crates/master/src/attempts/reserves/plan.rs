@@ -17,13 +17,14 @@ mod chains;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::rc::Rc;
 
+use muster_bookkeeping::PoolTracker;
 use muster_proto::limits::{
     RESERVE_BYTES_MAX, RESERVED_PER_SLOT_UNMEASURED, RESERVED_TASK_BYTES_MAX, RESERVED_TASKS_MAX,
 };
 use muster_proto::task::{FileRef, Template};
 use muster_proto::wire::{ReserveOffer, ReserveState};
 use muster_proto::{Digest, LinkId, Peer, Role, Span, TaskId, TemplateId, Time};
-use muster_sched::{ChildId, ClassId, PoolTracker, QueueWalk};
+use muster_sched::{ChildId, ClassId, QueueWalk};
 
 use crate::attempts::Attempts;
 use crate::attempts::leases::Leases;

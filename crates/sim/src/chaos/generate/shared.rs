@@ -27,7 +27,7 @@ impl TopologyBuilder {
         let config = RoleConfig::Foreman {
             site: None,
             rules: muster_foreman::SiteRules::default(),
-            site_grace: muster_sched::SiteGrace::default(),
+            site_grace: muster_bookkeeping::SiteGrace::default(),
             name: "foreman".to_owned(),
             seed: rng.next(),
             cache_bytes_max: 1 << 30,

@@ -9,7 +9,7 @@ use muster_proto::machine::Deadline;
 use muster_proto::outcome::Loss;
 use muster_proto::{Span, TaskKey, Time};
 
-use crate::{ChildId, Placement, Scheduler};
+use muster_sched::{ChildId, Placement, Scheduler};
 
 /// Searches for tasks to recall for as long as a child may hold unstarted tasks. While it keeps
 /// finding the same tasks, it repeats the recall with exponential back-off.

@@ -132,7 +132,7 @@ mod tests {
     use muster_proto::{Peer, Resources};
 
     use super::*;
-    use crate::Scheduler;
+    use muster_sched::Scheduler;
 
     #[test]
     fn workers_are_counted_by_pool_and_a_foreman_reports_its_own_site_only() {

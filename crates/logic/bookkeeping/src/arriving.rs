@@ -15,7 +15,7 @@ use muster_proto::outcome::RunResult;
 use muster_proto::task::FileRef;
 use muster_proto::{Digest, LinkId};
 
-use crate::ChildId;
+use muster_sched::ChildId;
 
 /// The maximum number of attempts to fetch a result's file before the result is abandoned.
 const FETCH_ATTEMPTS_MAX: u8 = 3;

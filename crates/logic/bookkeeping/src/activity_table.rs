@@ -13,7 +13,8 @@ use muster_proto::wire::{
 };
 use muster_proto::{LinkId, MasterId, Peer, Resources, Role, Span, Time};
 
-use crate::{ChildId, ChildRegistry, KnownWorkers, Scheduler};
+use crate::{ChildRegistry, KnownWorkers};
+use muster_sched::{ChildId, Scheduler};
 
 /// The status mentions the workers' copies of input files only if they total at least this size.
 const COPIES_NOTED_BYTES_MIN: u64 = 32 << 20;

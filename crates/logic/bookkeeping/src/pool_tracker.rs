@@ -14,7 +14,8 @@ use muster_proto::wire::{Demand, Offer, PoolLimit, PoolNote, PoolSummary, Pools,
 use muster_proto::{LinkId, Peer, Role};
 
 use crate::worker_samples::WorkerSamples;
-use crate::{ChildRegistry, PoolCapacities, PoolTable, Scheduler};
+use crate::{ChildRegistry, PoolCapacities, PoolTable};
+use muster_sched::Scheduler;
 
 /// The capacity, jobs and workers that pools have reported.
 #[derive(Debug, Default)]

@@ -15,7 +15,8 @@ use muster_proto::wire::{
 };
 use muster_proto::{LinkId, MasterId, Role, Span, TaskKey, Time};
 
-use crate::{ChildId, ChildRegistry, Scheduler};
+use crate::ChildRegistry;
+use muster_sched::{ChildId, Scheduler};
 
 /// Tracks a parent's connected workers, and the workers that recently left while running tasks.
 #[derive(Debug, Default)]

@@ -6,7 +6,8 @@ use muster_proto::reason::{HostFailure, NoteKind, OmittedItems};
 use muster_proto::wire::LinkStatus;
 use muster_proto::{MasterId, Peer, Role, Time};
 
-use crate::{ChildRegistry, ConnectedChild, Scheduler};
+use crate::{ChildRegistry, ConnectedChild};
+use muster_sched::Scheduler;
 
 impl ChildRegistry {
     /// Describes the links to connected workers and foremen whose role passes `is_listed`.

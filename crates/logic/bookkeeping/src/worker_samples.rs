@@ -8,7 +8,8 @@ use muster_proto::limits::WORKER_SAMPLES_MAX;
 use muster_proto::wire::{Offer, job_of_worker, pool_of_worker};
 use muster_proto::{LinkId, Role};
 
-use crate::{ChildId, ChildRegistry, Scheduler};
+use crate::ChildRegistry;
+use muster_sched::{ChildId, Scheduler};
 
 /// One sample for each batch job, oldest first. A sample is kept after its worker has left.
 #[derive(Debug, Default)]

@@ -11,7 +11,8 @@ use muster_proto::task::Template;
 use muster_proto::wire::{Assign, Assigned, Frame};
 use muster_proto::{Epoch, Lsn, MasterId, Peer, Resources, TaskId, TaskKey};
 
-use crate::{ChildId, ChildRegistry, send_after};
+use crate::{ChildRegistry, send_after};
+use muster_sched::ChildId;
 
 /// A batch of one master's tasks for one child.
 #[derive(Debug)]

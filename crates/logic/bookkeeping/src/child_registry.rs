@@ -25,7 +25,8 @@ use muster_proto::protection::{Protection, ProtectionCounts};
 use muster_proto::wire::Offer;
 use muster_proto::{LinkId, MasterId, Peer, Role, Span, TaskKey, TemplateId, Time};
 
-use crate::{ChildId, ChildKind, Scheduler, SeqMap, SiteGrace};
+use crate::SiteGrace;
+use muster_sched::{ChildId, ChildKind, Scheduler, SeqMap};
 
 /// The children that are connected or in their grace period, indexed by id, peer and link.
 #[derive(Debug, Default)]
