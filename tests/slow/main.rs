@@ -32,7 +32,7 @@ mod later_commands;
 mod like_bash;
 mod like_parallel;
 /// The linearizability checker of the simulator.
-#[path = "../../crates/sim/src/catalog/linear.rs"]
+#[path = "../../crates/apps/chaos/src/catalog/linear.rs"]
 mod linear;
 mod logs;
 mod lost_files;

@@ -108,7 +108,7 @@ pub struct SimulatedRun {
     /// If set, this run is queued behind the given run and takes over its slot.
     pub after_run: Option<u64>,
     pub attempt: AttemptId,
-    /// Program and arguments; see `chaos_task` and `task_model`.
+    /// Program and arguments; see `scripted_task` and `task_model`.
     pub argv: Argv,
     /// The settings that the task shares with other tasks.
     pub template: Arc<Template>,

@@ -1,11 +1,9 @@
-//! A deterministic simulator that runs the state machines of masters, foremen, workers and the
-//! catalog in virtual time.
+//! A deterministic simulator that runs the state machines of masters, foremen and workers in
+//! virtual time.
 //!
 //! [`world`] is a discrete-event simulation of hosts, disks and a network. It drives the same state
-//! machines as the daemons. [`checkers`] observe it and verify Muster's guarantees. [`chaos`]
-//! generates topologies, workloads and faults from seeds, and reports the seeds that violate a
-//! guarantee. [`run`] simulates a [`scenario`] and measures it. The same seed gives the same
-//! events, byte for byte.
+//! machines as the daemons. [`run`] simulates a [`scenario`] and measures it, and `muster-chaos`
+//! injects faults. The same seed gives the same events, byte for byte.
 //!
 //! This crate uses no real time, sockets, files or threads.
 //!
@@ -19,11 +17,7 @@
 //!   takes and how it ends. A *hop* is one stage of an attempt, such as "lease to start".
 //! - A *fetch* is one process's download of a file. A *channel* is a bandwidth limit that
 //!   concurrent transfers share, such as a disk or one direction of a network link.
-//! - A *chaos test* injects random faults into a world. Its *profile* is a named configuration. A
-//!   test may *focus* on a pair of features, and a *steered* draw is repeated until it suits those
-//!   features.
 //! - A *mutant* is a deliberately injected bug that the tests must detect.
-//! - The *book* (`TaskBook`) is the checkers' own record of all tasks and outcomes.
 //! - A *scenario* describes a workload, and a *variant* is a named set of overrides. A *job list*
 //!   is a table with one row, a *job*, for each task.
 //! - A *pilot* is a batch job that runs one worker.
@@ -32,17 +26,12 @@
 //! # Where to change what
 //!
 //! - The model of hosts, disks and links: `world.rs`. See `docs/decisions/0005-simulated-world.md`.
-//! - Injected faults: `chaos.rs`.
 //! - Simulated CPU costs: `world/processor.rs`. `crates/apps/experiments/src/role_costs.rs`
 //!   measures them.
 //! - The work in a scenario: `scenario/work_keys.rs` and `scenario/job_list.rs`.
 //! - Reports: `crates/apps/experiments/src/reports/simulation/`.
 
 pub mod actor;
-pub mod catalog;
-pub mod chaos;
-pub mod chaos_task;
-pub mod checkers;
 pub mod demand_reader;
 pub mod disk;
 pub mod event_hash;
@@ -52,7 +41,7 @@ pub mod replay;
 pub mod role_machine;
 pub mod run;
 pub mod scenario;
-pub mod standby;
+pub mod scripted_task;
 pub mod task_model;
 pub mod user;
 pub mod validation;

@@ -196,7 +196,7 @@ fn compact_records<S: RecordedState>(records: &[Vec<u8>]) -> Vec<Vec<u8>> {
 }
 
 /// Replays `records` and returns the resulting state.
-pub(crate) fn replay_records<S: RecordedState>(records: &[Vec<u8>]) -> S {
+pub fn replay_records<S: RecordedState>(records: &[Vec<u8>]) -> S {
     let mut state = S::default();
     decode_records(records).for_each(|record| state.apply(&record));
     state

@@ -15,8 +15,8 @@ use muster_proto::task::{
 use muster_proto::{AttemptId, Span, TaskId};
 
 use crate::actor::SimulatedRun;
-use crate::chaos_task::{digest_from_seed, output_name, path};
 use crate::scenario::{Dist, JobList, LinkedFile, ListedTask};
+use crate::scripted_task::{digest_from_seed, output_name, path};
 use muster_proto::rng::{Rng, mix};
 
 /// Determines how a group of tasks behaves: either one `[[work]]` table of a scenario, or tasks

@@ -20,8 +20,8 @@ use muster_proto::{Digest, LinkId, Span, TaskId, Time};
 use muster_sched::SeqMap;
 
 use crate::actor::{LocalEffect, LocalInput};
-use crate::chaos_task::{digest_from_seed, output_name};
 use crate::rng::mix;
+use crate::scripted_task::{digest_from_seed, output_name};
 
 /// The scripted behaviour of one user.
 #[derive(Clone, Debug)]

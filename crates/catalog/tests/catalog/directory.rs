@@ -15,8 +15,8 @@ use muster_proto::limits::{
 };
 use muster_proto::{Epoch, MasterId, Peer, Role, Span};
 
+use muster_chaos::catalog::world::identity;
 use muster_proto::rng::Rng;
-use muster_sim::catalog::world::identity;
 
 /// A directory, with the log index and client sessions needed to apply commands to it.
 #[derive(Default)]

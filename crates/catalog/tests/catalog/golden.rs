@@ -12,7 +12,7 @@ use muster_proto::catalog::{
 };
 use muster_proto::{Epoch, MasterId, Peer, Role, Span};
 
-use muster_sim::catalog::world::identity;
+use muster_chaos::catalog::world::identity;
 use muster_testkit::golden::{assert_golden_bytes, assert_records};
 
 fn key(kind: KeyKind, name: &str) -> Key {

@@ -14,9 +14,9 @@ use muster_proto::machine::{Machine as _, Record as _};
 use muster_proto::{Lsn, Role, Time};
 
 use crate::replicas::running_catalog;
+use muster_chaos::catalog::conditions::CatalogMutant;
+use muster_chaos::catalog::world::{CatalogWorld, identity};
 use muster_proto::rng::Rng;
-use muster_sim::catalog::conditions::CatalogMutant;
-use muster_sim::catalog::world::{CatalogWorld, identity};
 
 /// A replica that receives forged messages, with a simulated journal.
 struct Victim {

@@ -12,10 +12,10 @@ use muster_proto::catalog::{
 use muster_proto::wire::CatalogOperation;
 use muster_proto::{Peer, Role, Span};
 
-use muster_sim::catalog::clients::setting_key;
-use muster_sim::catalog::conditions::{CatalogMutant, GOOD};
-use muster_sim::catalog::operator::{CatalogOperator, OPERATOR_ID};
-use muster_sim::catalog::world::{CatalogWorld, identity};
+use muster_chaos::catalog::clients::setting_key;
+use muster_chaos::catalog::conditions::{CatalogMutant, GOOD};
+use muster_chaos::catalog::operator::{CatalogOperator, OPERATOR_ID};
+use muster_chaos::catalog::world::{CatalogWorld, identity};
 
 const SECOND: u64 = 1_000_000;
 

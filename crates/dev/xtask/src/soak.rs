@@ -154,7 +154,7 @@ fn run_all(
 /// Muster were used together by at least one task.
 fn run_chaos(steps: &mut StepRunner, profile: &str, seeds: u64) -> Result<(), EarlyEnd> {
     let mut command = cargo::command(&["run", "--profile", Profile::Optimised.name()]);
-    command.args(["--package", "muster-sim", "--example", "chaos", "--"]);
+    command.args(["--package", "muster-chaos", "--example", "chaos", "--"]);
     // The seeds start at 0.
     command.args(["0", &seeds.to_string(), profile]);
     if profile == "default" && seeds >= ALL_PAIRS_SEEDS_MIN {

@@ -145,7 +145,7 @@ pub fn next_slow_tick() -> Instant {
 /// Tokio's timer wheel has slots of 64 ms and 4,096 ms, and wakes at the start of a timer's slot.
 /// If the timer is not due yet, tokio moves it to a finer slot and sleeps again. A deadline aligned
 /// with a slot therefore costs one wake-up instead of two or three.
-pub(crate) fn round_up(deadline: Instant, step_ms: u64) -> Instant {
+pub fn round_up(deadline: Instant, step_ms: u64) -> Instant {
     let Some(started) = CURRENT.with_borrow(|current| Some(current.as_ref()?.started)) else {
         return deadline + Duration::from_millis(step_ms);
     };
@@ -167,7 +167,7 @@ fn general_pool() -> ThreadPool {
 }
 
 /// Returns whether the calling thread runs the event loop of a daemon.
-pub(crate) fn is_daemon_loop() -> bool {
+pub fn is_daemon_loop() -> bool {
     CURRENT
         .try_with(|current| current.borrow().as_ref().is_some_and(|context| context.is_daemon))
         .unwrap_or(false)
@@ -175,18 +175,18 @@ pub(crate) fn is_daemon_loop() -> bool {
 
 /// A global value that is recreated after a fork, because the child does not inherit the threads
 /// that the value owns.
-pub(crate) struct PerProcess<T> {
+pub struct PerProcess<T> {
     create: fn() -> T,
     /// The ID of the process that created the value, and the value.
     value: Mutex<Option<(u32, T)>>,
 }
 
 impl<T> PerProcess<T> {
-    pub(crate) const fn new(create: fn() -> T) -> PerProcess<T> {
+    pub const fn new(create: fn() -> T) -> PerProcess<T> {
         PerProcess { create, value: Mutex::new(None) }
     }
 
-    pub(crate) fn with<R>(&self, access: impl FnOnce(&mut T) -> R) -> R {
+    pub fn with<R>(&self, access: impl FnOnce(&mut T) -> R) -> R {
         let process = std::process::id();
         let mut value = lock(&self.value);
         // After a fork, leak the parent's value, whose threads do not exist in this process.

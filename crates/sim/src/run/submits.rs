@@ -19,8 +19,8 @@ use muster_proto::task::{
 };
 use muster_proto::{RelPath, Resources, Span, TaskId, Time};
 
-use crate::chaos_task::{digest_from_seed, output_name, path};
 use crate::scenario::{JobKind, LinkedFile, ListedTask, TaskLinks, WorkSpec};
+use crate::scripted_task::{digest_from_seed, output_name, path};
 use crate::task_model::{TaskModel, location_of};
 use crate::user::{GeneratedTasks, UserAction};
 

@@ -12,7 +12,7 @@ use muster_proto::wire::{
 use muster_proto::{Span, TaskId, Time};
 
 use super::{User, UserAction, UserOutputs};
-use crate::chaos_task::{CORRECTION, digest_from_seed, path};
+use crate::scripted_task::{CORRECTION, digest_from_seed, path};
 
 /// The delay before a rejected request is resent.
 const RESEND_DELAY: Span = Span::secs(1);

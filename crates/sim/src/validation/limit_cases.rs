@@ -17,8 +17,8 @@ use muster_proto::{Digest, Span, TaskId};
 use super::model::{HostParameters, MASTER, SUBMIT_AT};
 use super::tasks::contents;
 use super::wide_area::{SITE_WORKER_CORES, SITE_WORKERS, WideAreaLink};
-use crate::chaos_task::path;
 use crate::scenario::{Costs, JobKind, ListedTask, NamedFile, ParsedJob, TaskNames, write_table};
+use crate::scripted_task::path;
 
 /// The number of workers that saturates a slowed master, which gets only a fraction of a core.
 pub const MANY_WORKERS: u32 = 300;

@@ -9,9 +9,9 @@ use muster_proto::{Digest, Span, TaskId};
 
 use super::model::{HostParameters, MASTER, SUBMIT_AT};
 use super::tasks::{OUTPUT, contents, template};
-use crate::chaos_task::{digest_from_seed, path};
 use crate::run::{RecordedWork, RunOptions, run_recorded};
 use crate::scenario::{InvalidScenario, Scenario};
+use crate::scripted_task::{digest_from_seed, path};
 
 /// Number of workers at the site.
 pub const SITE_WORKERS: u32 = 4;

@@ -14,7 +14,7 @@ use muster_proto::wire::{Frame, Reports};
 use muster_proto::{Capabilities, Digest, LinkId, Role, Span};
 
 use crate::actor::{ActorId, Observer, RoleStateMachine};
-use crate::chaos_task::{EXIT_NOT_FOUND, LICENCE, STATE, path};
+use crate::scripted_task::{EXIT_NOT_FOUND, LICENCE, STATE, path};
 use crate::world::World;
 
 /// A deliberately injected bug.

@@ -4,7 +4,7 @@
 //! Recalling a run withdraws it from this queue.
 //!
 //! There are two kinds of tasks. Tasks from a scenario follow their `TaskModel`. Tasks of the
-//! random fault-injection tests are computed by `chaos_task`.
+//! random fault-injection tests are computed by `scripted_task`.
 //!
 //! Each scheduled event carries an `incarnation`, so that events from before a restart are ignored.
 
@@ -17,7 +17,7 @@ use muster_proto::wire::OutputChunk;
 use muster_worker::OutputRead;
 
 use crate::actor::{ActorId, LocalInput, Observation, Observer, RoleStateMachine, SimulatedRun};
-use crate::chaos_task;
+use crate::scripted_task;
 use crate::task_model::TaskModel;
 use crate::world::{ScheduledEvent, World};
 
@@ -99,7 +99,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 let speed = self.actors[actor.0].speed;
                 model.run_time(run_spec, speed)
             }
-            None => Some(chaos_task::run_result(run_spec).measured.wall),
+            None => Some(scripted_task::run_result(run_spec).measured.wall),
         }
     }
 
@@ -141,7 +141,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             .and_then(|n| self.config.task_models.get(n))
         {
             Some(model) => model.run_result(&run_spec, host.speed),
-            None => chaos_task::run_result(&run_spec),
+            None => scripted_task::run_result(&run_spec),
         };
         if !self.store_outputs(actor, &run_spec, &result) {
             return self.run_lost(actor, run, attempt, Loss::DiskFull);
@@ -165,7 +165,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             && limit.is_none_or(|new| new > old_limit)
         {
             run_spec.time_limit = limit;
-            let end = run_spec.started + chaos_task::run_result(run_spec).measured.wall;
+            let end = run_spec.started + scripted_task::run_result(run_spec).measured.wall;
             self.extended_ends.insert((actor, incarnation, run), end);
             self.event_queue
                 .schedule(end.max(now), ScheduledEvent::RunDone { actor, incarnation, run });
@@ -204,7 +204,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let end = if is_scenario_task {
             now
         } else {
-            run_spec.started + chaos_task::run_result(run_spec).measured.wall
+            run_spec.started + scripted_task::run_result(run_spec).measured.wall
         };
         self.event_queue
             .schedule(end.max(now), ScheduledEvent::RunDone { actor, incarnation, run });

@@ -13,7 +13,7 @@ use muster_proto::task::DataPlace;
 use muster_proto::wire::{DataWritten, StorageKind, WriteData, WriteFailure};
 
 use crate::actor::{ActorId, LocalInput, Observation, Observer, RoleStateMachine};
-use crate::chaos_task::{BUCKET, site_data, storage_key};
+use crate::scripted_task::{BUCKET, site_data, storage_key};
 use crate::world::{Mutant, ScheduledEvent, World};
 
 /// Maximum time of a normal read or write in a site's storage, in microseconds.

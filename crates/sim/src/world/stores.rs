@@ -18,7 +18,7 @@ use muster_proto::{Digest, MasterId, Span, TemplateId, Time};
 
 use super::{HostDetails, Mutant, ScheduledEvent, World};
 use crate::actor::{ActorId, Observation, Observer, RoleStateMachine, SimulatedRun};
-use crate::chaos_task::digest_from_seed;
+use crate::scripted_task::digest_from_seed;
 
 /// The state of a host's content store, other than its list of files.
 #[derive(Debug, Default)]

@@ -13,8 +13,8 @@ use muster_proto::wire::Started;
 use muster_proto::{AttemptNo, Epoch, Lsn, MasterId, Resources, TaskId};
 
 use super::*;
-use crate::chaos_task;
 use crate::event_hash::EventHash;
+use crate::scripted_task;
 
 #[test]
 fn a_short_cut_delays_frames_and_loses_none() {
@@ -128,14 +128,14 @@ fn gated_frame_is_sent_only_once_its_record_is_durable() {
 #[test]
 fn fetch_succeeds_only_if_the_peer_has_the_file() {
     let mut world = master_and_worker(8, TestMachine::FETCHING);
-    world.put_content(MASTER, chaos_task::digest_from_seed(1), 10);
+    world.put_content(MASTER, scripted_task::digest_from_seed(1), 10);
     world.run_until(secs(5));
     let results: Vec<&str> = world.observer.lines("1 fetched").collect();
     assert!(
         results.contains(&"1 fetched Stored") && results.contains(&"1 fetched Absent"),
         "{results:?}"
     );
-    assert!(world.contents(WORKER).contains_key(&chaos_task::digest_from_seed(1)));
+    assert!(world.contents(WORKER).contains_key(&scripted_task::digest_from_seed(1)));
     world.kill_process(WORKER, None);
     assert!(world.contents(WORKER).is_empty(), "a crash empties the worker's store");
 }
@@ -236,7 +236,7 @@ impl Machine for TestMachine {
                 self.next_send_at = self.sends_numbers.then_some(now + Span::millis(500));
                 // Fetch files 1 and 2. The test gives the master only file 1.
                 for n in if self.fetches { 1..3 } else { 0..0 } {
-                    let digest = chaos_task::digest_from_seed(n);
+                    let digest = scripted_task::digest_from_seed(n);
                     out.push(Output::Fetch { link, digest, bytes: 10, urgency: Urgency::Staging });
                 }
             }

@@ -400,7 +400,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if let Frame::Submit(submit) = frame {
             let task_inputs = submit.tasks.iter().flat_map(|task| task.files());
             let inputs = submit.template.files().chain(task_inputs);
-            for input in inputs.filter(|input| input.name.as_str() != crate::chaos_task::SITE_DATA)
+            for input in
+                inputs.filter(|input| input.name.as_str() != crate::scripted_task::SITE_DATA)
             {
                 self.put_content(master, input.file.digest, input.file.bytes);
                 self.cancel_deletion(master, input.file.digest);

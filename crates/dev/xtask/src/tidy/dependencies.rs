@@ -9,7 +9,18 @@ use super::Finding;
 
 /// The pure crates, which must not do IO: the state machines and their building blocks.
 pub const PURE: [&str; 12] = [
-    "proto", "sched", "master", "foreman", "worker", "catalog", "standby", "pool", "sim", "report",
+    "proto",
+    "sched",
+    "bookkeeping",
+    "chaos",
+    "master",
+    "foreman",
+    "worker",
+    "catalog",
+    "standby",
+    "pool",
+    "sim",
+    "report",
 ];
 
 /// The role crates, which communicate through `proto::wire` and must not depend on each other.

@@ -5,9 +5,9 @@
 use std::ops::Range;
 
 use clap::Args;
+use muster_chaos::federation::{ChaosReport, Profile, describe_seed, run_seeds};
 use muster_host::clock::Clock;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_sim::chaos::{ChaosReport, Profile, describe_seed, run_seeds};
 use serde_json::json;
 
 use crate::error::JsonError;

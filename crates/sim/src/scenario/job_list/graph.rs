@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_proto::RelPath;
 
 use super::{InvalidJobs, ParsedJob, category_name};
-use crate::chaos_task::path;
+use crate::scripted_task::path;
 
 /// The names of a task, its predecessors and its files.
 #[derive(Clone, Debug, Default)]
