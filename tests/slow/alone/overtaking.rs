@@ -1,9 +1,9 @@
 //! Tests the order of transfers on a link with a limited rate.
 
 use crate::daemon::Daemon;
-use crate::files::foreman_without_share;
 use crate::fixture::Fixture;
 use crate::rng::Rng;
+use crate::task_files::files::foreman_without_share;
 use crate::wait::{LONG, SOON, until_true};
 
 /// A task with a small input does not wait for the large inputs of others.

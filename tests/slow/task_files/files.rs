@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Running, sh};
-use crate::partition::wait_for_partial;
+use crate::outages::partition::wait_for_partial;
 use crate::rng::Rng;
 use crate::wait::{LONG, SOON, until_true};
 use crate::web::{Reply, WebServer};

@@ -10,7 +10,7 @@ use muster_testkit::{require_program, skip};
 use crate::fixture::{Fixture, run_to_end, script};
 use crate::wait::SOON;
 
-const PAGE: &str = include_str!("../../docs/guides/coming-from.md");
+const PAGE: &str = include_str!("../../../docs/guides/coming-from.md");
 
 /// Returns the rows of the page's first table: the other tool's command and Muster's equivalent.
 fn example_commands() -> Vec<(String, String)> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Running};
-use crate::storage::{await_outcomes, files_below};
+use crate::task_files::storage::{await_outcomes, files_below};
 use crate::wait::{SOON, sleep_for, until_true};
 
 /// A change to a store's directory that destroys the results.

@@ -99,13 +99,13 @@ fn check_page_output_or_skip(page: &str, directory: &str, count: usize) {
 
 #[test]
 fn the_readme_prints_what_it_shows() {
-    check_page_output_or_skip(include_str!("../../README.md"), ".", 2);
+    check_page_output_or_skip(include_str!("../../../README.md"), ".", 2);
 }
 
 /// A new user runs this command in a checkout, whose other files must not trigger warnings.
 #[test]
 fn the_first_command_of_the_readme_prints_only_its_results_and_a_summary() {
-    let readme = include_str!("../../README.md");
+    let readme = include_str!("../../../README.md");
     let line = readme.lines().find_map(|line| line.strip_prefix("cargo run -- "));
     let fixture = Fixture::new();
     let program = "examples/first-steps/simulate";
@@ -126,7 +126,7 @@ fn the_first_command_of_the_readme_prints_only_its_results_and_a_summary() {
 #[test]
 fn the_first_run_prints_what_its_page_shows() {
     check_page_output_or_skip(
-        include_str!("../../docs/start/first-run.md"),
+        include_str!("../../../docs/start/first-run.md"),
         "examples/first-steps",
         3,
     );
@@ -135,7 +135,7 @@ fn the_first_run_prints_what_its_page_shows() {
 /// Other tests run the tour's demo, its Folding@Work scenario and its Python script.
 #[test]
 fn the_tour_shows_what_it_says() {
-    let page = include_str!("../../docs/guides/tour.md");
+    let page = include_str!("../../../docs/guides/tour.md");
     let results = "\n```sh\ncat closest.txt scores overlaps.ovl\n```\n";
     let Some(stdout) = run_page_or_skip(&[page, results].concat(), ".") else {
         return;
@@ -158,25 +158,25 @@ fn the_tour_shows_what_it_says() {
 #[test]
 fn the_guides_about_local_runs_run_as_typed_twice() {
     let pages = concat!(
-        include_str!("../../docs/tasks/arguments.md"),
-        include_str!("../../docs/tasks/files.md"),
-        include_str!("../../docs/tasks/resources.md"),
-        include_str!("../../docs/tasks/failures.md"),
+        include_str!("../../../docs/tasks/arguments.md"),
+        include_str!("../../../docs/tasks/files.md"),
+        include_str!("../../../docs/tasks/resources.md"),
+        include_str!("../../../docs/tasks/failures.md"),
     );
     run_page_or_skip(&pages.repeat(2), "examples/first-steps");
 }
 
 #[test]
 fn the_page_about_results_runs_as_typed() {
-    run_page_or_skip(include_str!("../../docs/tasks/results.md"), "examples/first-steps");
+    run_page_or_skip(include_str!("../../../docs/tasks/results.md"), "examples/first-steps");
 }
 
 /// The page needs the project and the first three tasks of `results.md`.
 #[test]
 fn the_page_about_monitoring_runs_as_typed() {
-    let results = include_str!("../../docs/tasks/results.md");
+    let results = include_str!("../../../docs/tasks/results.md");
     let (begin, _) = results.split_once("## Cancel tasks").expect("results.md has this section");
-    let monitoring = include_str!("../../docs/tasks/monitoring.md");
+    let monitoring = include_str!("../../../docs/tasks/monitoring.md");
     let end = "\n```sh\nmuster down\n```\n";
     run_page_or_skip(&[begin, monitoring, end].concat(), "examples/first-steps");
 }
@@ -185,28 +185,28 @@ fn the_page_about_monitoring_runs_as_typed() {
 /// page.
 #[test]
 fn the_pages_about_daemons_started_by_hand_run_as_typed() {
-    let services = include_str!("../../docs/reference/services.md");
+    let services = include_str!("../../../docs/reference/services.md");
     let (begin, end) =
         services.split_once("You can kill any of").expect("services.md stops its daemons");
-    let outages = include_str!("../../docs/clusters/outages.md");
-    let jobs = include_str!("../../docs/operation/batch-jobs.md");
+    let outages = include_str!("../../../docs/clusters/outages.md");
+    let jobs = include_str!("../../../docs/operation/batch-jobs.md");
     run_page_or_skip(&[begin, outages, jobs, end].concat(), "examples/first-steps");
 }
 
 #[test]
 fn the_page_about_the_catalog_runs_as_typed() {
-    run_page_or_skip(include_str!("../../docs/reference/sites.md"), "examples/first-steps");
+    run_page_or_skip(include_str!("../../../docs/reference/sites.md"), "examples/first-steps");
 }
 
 #[test]
 fn the_page_about_workflows_runs_as_typed() {
     run_page_or_skip(
         concat!(
-            include_str!("../../docs/guides/workflows.md"),
-            include_str!("../../docs/guides/makeflow.md"),
-            include_str!("../../docs/guides/all-pairs.md"),
-            include_str!("../../docs/guides/wavefront.md"),
-            include_str!("../../docs/guides/sand.md"),
+            include_str!("../../../docs/guides/workflows.md"),
+            include_str!("../../../docs/guides/makeflow.md"),
+            include_str!("../../../docs/guides/all-pairs.md"),
+            include_str!("../../../docs/guides/wavefront.md"),
+            include_str!("../../../docs/guides/sand.md"),
         ),
         "examples/workflows",
     );
@@ -214,7 +214,7 @@ fn the_page_about_workflows_runs_as_typed() {
 
 #[test]
 fn the_page_about_steps_runs_as_typed() {
-    let page = include_str!("../../docs/tasks/steps.md");
+    let page = include_str!("../../../docs/tasks/steps.md");
     let Some(stdout) = run_page_or_skip(page, "examples/first-steps") else {
         return;
     };
@@ -223,10 +223,10 @@ fn the_page_about_steps_runs_as_typed() {
 
 #[test]
 fn the_page_about_the_simulator_runs_as_typed() {
-    run_page_or_skip(include_str!("../../docs/guides/simulator.md"), "examples/first-steps");
+    run_page_or_skip(include_str!("../../../docs/guides/simulator.md"), "examples/first-steps");
 }
 
 #[test]
 fn planning_guide_prints_what_it_shows() {
-    check_page_output_or_skip(include_str!("../../docs/guides/planning.md"), ".", 3);
+    check_page_output_or_skip(include_str!("../../../docs/guides/planning.md"), ".", 3);
 }

@@ -3,7 +3,7 @@
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
-use crate::as_typed::{expect_clean_stdout, run_in_bash};
+use crate::commands::as_typed::{expect_clean_stdout, run_in_bash};
 use crate::daemon::Daemon;
 use crate::fixture::Fixture;
 

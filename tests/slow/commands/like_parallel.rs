@@ -14,7 +14,7 @@ use std::process::Command;
 
 use muster_testkit::require_program;
 
-use crate::coming_from::files;
+use crate::commands::coming_from::files;
 use crate::fixture::{Fixture, Running, is_soak};
 use crate::wait::SOON;
 use generate::Case;

@@ -1,0 +1,4 @@
+//! Tests of logs and views.
+
+pub mod logs;
+pub mod views;

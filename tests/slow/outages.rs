@@ -1,0 +1,10 @@
+//! Tests of crashes, partitions, failover and backups.
+
+pub mod backups;
+pub mod crashes;
+pub mod elections;
+pub mod fencing;
+pub mod partition;
+pub mod reserves;
+pub mod restores;
+pub mod standby;
