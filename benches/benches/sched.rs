@@ -50,7 +50,6 @@ fn scheduler_with_tasks(children: u32, workers: u32) -> Scheduler {
         excluded: Vec::new(),
         time_need: None,
         group: None,
-        needs: muster_proto::Capabilities::NONE,
         start_interval: None,
         template: None,
         trust: muster_proto::protection::TrustFacts::default(),

@@ -96,7 +96,6 @@
 
 pub mod allocation;
 pub mod batch;
-mod capabilities;
 pub mod catalog;
 pub mod certificates;
 pub mod counted;
@@ -136,7 +135,6 @@ pub mod usage;
 #[warn(missing_docs)]
 pub mod wire;
 
-pub use capabilities::Capabilities;
 pub use digest::{Digest, InvalidDigest};
 pub use ids::{
     AttemptId, AttemptNo, CopyId, Epoch, Incarnation, LinkId, Lsn, MasterId, MirrorId, TaskId,

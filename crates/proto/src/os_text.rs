@@ -41,12 +41,6 @@ pub fn encode_except(bytes: &[u8], special: impl Fn(char) -> bool) -> Cow<'_, st
     Cow::Owned(text)
 }
 
-/// Whether a text contains escaped bytes or `SLOT_MARK`.
-pub fn has_escapes(text: &str) -> bool {
-    !text.is_ascii()
-        && text.contains(|character| ESCAPES.contains(&character) || character == SLOT_MARK)
-}
-
 /// Reverses [`encode`].
 pub fn decode(text: &str) -> Cow<'_, [u8]> {
     // Fast path: in UTF-8 every escape character begins with 0xEE, so text without that byte needs

@@ -20,6 +20,9 @@ use crate::wire::bounded_decoder;
 /// name.
 ///
 /// # Options
+/// `retired` lists names that stored values may contain, but that have no meaning. The reader skips
+/// them even if they are marked as required.
+///
 /// A status message (`Sentence`) has a text and a machine-readable kind, but encodes only its text.
 /// If the field `notes` is a list of such messages, `kinds: note_kinds of notes` also sends their
 /// [`Kinds`](crate::reason::Kinds), in an extra ignorable field `note_kinds`. JSON omits it.
@@ -37,6 +40,7 @@ macro_rules! tagged_fields {
         fixed: [$($fixed:ident $(as $fixed_name:literal)? $(+ [$($joined:ident),*] via $codec:ident)?),* $(,)?],
         required: [$($required:ident),* $(,)?],
         ignorable: [$($ignorable:ident),* $(,)?]
+        $(, retired: [$($retired:ident),*])?
         $(, kinds: $kinds:ident of $sentences:ident)?
         $(, json: $json:ty)? $(,)?
     }) => {
@@ -130,6 +134,7 @@ macro_rules! tagged_fields {
                             $(stringify!($kinds) => field
                                 .read::<$crate::reason::Kinds, A::Error>()?
                                 .apply_to(&mut value.$sentences),)?
+                            $($(stringify!($retired) => {})*)?
                             _ => field.skip::<A::Error>()?,
                         }
                     }

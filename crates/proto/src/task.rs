@@ -38,7 +38,7 @@ use crate::path::RelPath;
 use crate::resources::Resources;
 use crate::submit::{OutputDir, SubmitKey};
 use crate::time::Span;
-use crate::{Capabilities, legacy, tagged_fields};
+use crate::{legacy, tagged_fields};
 
 /// The settings that many tasks share. A template is sent once over each link, and tasks refer to
 /// it by id.
@@ -104,8 +104,6 @@ pub struct Template {
     pub output_dir: Option<Arc<OutputDir>>,
     /// The submit that the tasks belong to.
     pub submit: Option<SubmitKey>,
-    /// The capabilities that the task bodies require of a worker. Set by the master.
-    pub body_needs: Capabilities,
     /// The counted resources, such as licences, that each task occupies. Some of them belong to the
     /// whole project and not to a worker; the master removes those from this set.
     pub counted: Counted,
@@ -167,7 +165,6 @@ tagged_fields!(Template {
         features,
         submitter,
         batch_job,
-        body_needs,
         counted,
         excluded,
         direct_dir,
@@ -193,6 +190,7 @@ tagged_fields!(Template {
         umask,
         has_image
     ],
+    retired: [body_needs],
     json: legacy::task::Template,
 });
 

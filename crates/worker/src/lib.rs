@@ -499,14 +499,12 @@ impl Worker {
             host,
             shapes,
             processor_level,
-            capabilities: muster_proto::Capabilities::ALL,
             sites: Vec::new(),
             protection: self.protection.iter().map(|own| (own.clone(), 1)).collect(),
             is_disk_full: false,
             is_stalled: self.is_stalled,
             search_paths: self.search_paths_hash,
             reserve: None,
-            reserves_successors: false,
             holds_results: self.holds.is_in_job,
         };
         out.push(send_now(link, offer));

@@ -110,7 +110,6 @@ pub fn offer(cores: u32) -> Offer {
         host: "node".to_owned(),
         shapes: vec![(Resources::cores(cores), 1)],
         processor_level: 0,
-        capabilities: muster_proto::Capabilities::ALL,
         featured: Vec::new(),
         counted: Vec::new(),
         sites: Vec::new(),
@@ -119,7 +118,6 @@ pub fn offer(cores: u32) -> Offer {
         is_stalled: false,
         search_paths: 0,
         reserve: None,
-        reserves_successors: false,
         holds_results: false,
     }
 }

@@ -19,8 +19,7 @@ use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::task::{Basis, Dependency, Policy, TaskBody, Template};
 use muster_proto::wire::HeldAttempt;
 use muster_proto::{
-    AttemptId, AttemptNo, Capabilities, Digest, MasterId, RelPath, Resources, Span, TaskKey,
-    TemplateId, Time,
+    AttemptId, AttemptNo, Digest, MasterId, RelPath, Resources, Span, TaskKey, TemplateId, Time,
 };
 use muster_sched::{ChildId, ClassId, ClassSpec, Scheduler};
 use rustc_hash::FxHashMap;
@@ -352,7 +351,6 @@ impl SiteLeases {
             start_interval: None,
             template: None,
             group: None,
-            needs: Capabilities::NONE,
         });
         self.sched.adopt(key, class, child);
         self.sched.release_class(class);

@@ -10,7 +10,7 @@ use muster_bookkeeping::Cache;
 use muster_proto::machine::{Gate, Output};
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::wire::{HeldAttempt, Inventory, Vacate};
-use muster_proto::{AttemptId, Capabilities, LinkId, Span, TaskKey, Time};
+use muster_proto::{AttemptId, LinkId, Span, TaskKey, Time};
 
 use crate::attempts::leases::{Lease, LeaseStage, SiteLeases};
 use crate::durable::journal::SpoolJournal;
@@ -62,8 +62,7 @@ pub(crate) fn vacate(
         return;
     };
     if let LeaseStage::Leased { child } = lease.stage {
-        let may_save = lease.assigned().is_none_or(|task| task.template.checkpoint)
-            && leases.sched.is_capable(child, Capabilities::SNAPSHOTS);
+        let may_save = lease.assigned().is_none_or(|task| task.template.checkpoint);
         if let Some(link) = links.children.link_of(child).filter(|_| may_save) {
             lease.is_revoked = true;
             links.outbox.vacate(link, AttemptId { key, attempt_no: lease.attempt_no });

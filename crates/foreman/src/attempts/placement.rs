@@ -8,7 +8,7 @@ use muster_bookkeeping::{Assignment, ChildRegistry, RunClock};
 use muster_proto::limits::PLACEMENTS_PER_CALL_MAX;
 use muster_proto::task::FileRef;
 use muster_proto::wire::{Assigned, HeldAttempt, Started};
-use muster_proto::{AttemptId, Capabilities, LinkId, MasterId, Span, TaskKey, Time};
+use muster_proto::{AttemptId, LinkId, MasterId, Span, TaskKey, Time};
 use muster_sched::{ChildId, PlacementProgress, TaskInputs};
 
 use crate::attempts::leases::{Lease, LeaseMap, LeaseStage, SiteLeases};
@@ -38,12 +38,6 @@ pub(crate) fn place_tasks(
             lease.stage = LeaseStage::Leased { child };
             let saved = lease.assigned().map_or(Span::ZERO, |task| task.body.saved_time());
             lease.clock = RunClock::start(now, saved);
-            // If the child cannot report starts, report the start now. Otherwise the master would
-            // keep waiting before it starts the next paced task.
-            if lease.is_paced() && !leases.sched.is_capable(child, Capabilities::START_REPORTS) {
-                let attempt_no = lease.attempt_no;
-                links.report_started(AttemptId { key, attempt_no });
-            }
             leases.counts.add_lease();
             leases.successors.note_placed(key);
             batches.entry((child, key.master)).or_default().push(key);

@@ -10,7 +10,7 @@ use muster_proto::counted::CountedWorker;
 use muster_proto::features::{FeaturedWorker, within_offer};
 use muster_proto::limits::{COUNTED_WORKERS_MAX, SHAPES_MAX, WORKERS_PER_SHAPE_MAX};
 use muster_proto::wire::{Offer, ReserveOffer};
-use muster_proto::{Capabilities, LinkId, Peer, Resources, Role, Time};
+use muster_proto::{LinkId, Peer, Resources, Role, Time};
 use muster_sched::{ChildId, Scheduler};
 
 use crate::Effect;
@@ -44,7 +44,6 @@ struct ChildOffer {
     /// Each shape with its number of workers.
     shapes: Vec<(Resources, u32)>,
     processor_level: u8,
-    capabilities: Capabilities,
     /// The workers that have features.
     featured: Vec<FeaturedWorker>,
     /// The kinds of worker that have user-defined resources, each with its number of workers.
@@ -69,7 +68,7 @@ impl ChildOffers {
     pub fn set_offer(&mut self, child: ChildId, new_offer: Offer) {
         self.update_child(child, |stored| {
             (stored.shapes, stored.processor_level) = (new_offer.shapes, new_offer.processor_level);
-            (stored.capabilities, stored.featured) = (new_offer.capabilities, new_offer.featured);
+            stored.featured = new_offer.featured;
             stored.counted = new_offer.counted;
             stored.is_stalled = new_offer.is_stalled;
             stored.is_withheld &= new_offer.is_stalled;
@@ -179,28 +178,6 @@ impl ChildOffers {
         cores_per_shape.fold(0, u64::saturating_add)
     }
 
-    /// Returns the optional protocol features that both this foreman and at least one connected
-    /// child support.
-    fn capabilities(&self) -> Capabilities {
-        let offering =
-            self.children.values().filter(|child| child.is_connected && !child.shapes.is_empty());
-        let supported =
-            Capabilities::ALL.within(offering.map(|child| child.capabilities).collect());
-        if self.have_all_children_leases_ahead() {
-            supported
-        } else {
-            supported.without(Capabilities::LEASES_AHEAD)
-        }
-    }
-
-    /// Returns whether a parent may send a task before its predecessors have finished. Any child may
-    /// get such a task, and an execution on a child without that capability would be wasted.
-    fn have_all_children_leases_ahead(&self) -> bool {
-        let mut offering =
-            self.children.values().filter(|child| child.is_connected && !child.shapes.is_empty());
-        offering.all(|child| child.capabilities.contains(Capabilities::LEASES_AHEAD))
-    }
-
     pub fn set_connected(&mut self, child: ChildId, is_connected: bool) {
         self.update_child(child, |offer| offer.is_connected = is_connected);
     }
@@ -290,7 +267,6 @@ impl ChildOffers {
                 Vec::new()
             },
             processor_level: self.processor_level(),
-            capabilities: self.capabilities(),
             featured: self.featured(),
             counted: if self.have_all_children_stalled() { Vec::new() } else { self.counted() },
             sites: links.sites_below(),
@@ -299,7 +275,6 @@ impl ChildOffers {
             is_stalled: self.is_stalled,
             search_paths: 0,
             reserve: self.reserve.clone().map(Box::new),
-            reserves_successors: self.reserve.is_some() && self.have_all_children_leases_ahead(),
             holds_results: false,
         };
         let offer_to = |parent: &Peer| {

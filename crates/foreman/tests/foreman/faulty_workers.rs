@@ -100,7 +100,6 @@ fn tasks_that_wait_at_a_site_without_workers_are_returned() {
             host: "w2".to_owned(),
             shapes: vec![(Resources::cores(4), 1)],
             processor_level: 0,
-            capabilities: muster_proto::Capabilities::ALL,
             featured: Vec::new(),
             counted: Vec::new(),
             sites: Vec::new(),
@@ -109,7 +108,6 @@ fn tasks_that_wait_at_a_site_without_workers_are_returned() {
             is_stalled: false,
             search_paths: 0,
             reserve: None,
-            reserves_successors: false,
             holds_results: false,
         },
     );

@@ -9,7 +9,7 @@ use muster_proto::machine::{FetchResult, Relation};
 use muster_proto::outcome::{AttemptEnd, Failure, Loss};
 use muster_proto::task::{Basis, Dependency, DependencyKind, LeaseAhead, TaskBody};
 use muster_proto::wire::{Assign, Assigned, Frame, Recall};
-use muster_proto::{Capabilities, Epoch, LinkId, RelPath, Role, TaskId, TemplateId};
+use muster_proto::{Epoch, LinkId, RelPath, Role, TaskId, TemplateId};
 use muster_testkit::samples::offer;
 
 use crate::harness::{Harness, MASTER, digest, first, peer, ran, reports};
@@ -182,29 +182,4 @@ fn child_foreman_gets_the_successors_of_its_tasks() {
         [],
         "the successors are not assigned a second time"
     );
-}
-
-#[test]
-fn site_with_an_old_worker_does_not_offer_leases_ahead() {
-    let mut harness = Harness::new();
-    let master = harness.connect_parent("m1");
-    let offers_leases_ahead = |harness: &mut Harness| {
-        let mut frames = harness.take_frames(master).into_iter().rev();
-        let offered = frames.find_map(|frame| match frame {
-            Frame::Offer(offer) => Some(offer.capabilities),
-            _ => None,
-        });
-        offered.is_some_and(|capabilities| capabilities.contains(Capabilities::LEASES_AHEAD))
-    };
-    harness.add_worker("w1", 1);
-    assert!(offers_leases_ahead(&mut harness));
-
-    let old_worker = harness.connect(&peer(Role::Worker, "w2"), Relation::Child);
-    let mut old_offer = offer(1);
-    old_offer.capabilities = Capabilities::ALL.without(Capabilities::LEASES_AHEAD);
-    harness.receive(old_worker, old_offer);
-    harness.list_held(old_worker, &[]);
-    harness.tick();
-
-    assert!(!offers_leases_ahead(&mut harness));
 }

@@ -161,7 +161,6 @@ fn a_foreman_can_be_the_parent_of_a_foreman() {
             host: "f2".to_owned(),
             shapes: shapes.clone(),
             processor_level: 0,
-            capabilities: muster_proto::Capabilities::ALL,
             featured: Vec::new(),
             counted: Vec::new(),
             sites: Vec::new(),
@@ -170,7 +169,6 @@ fn a_foreman_can_be_the_parent_of_a_foreman() {
             is_stalled: false,
             search_paths: 0,
             reserve: None,
-            reserves_successors: false,
             holds_results: false,
         },
     );

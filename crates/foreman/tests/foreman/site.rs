@@ -59,7 +59,6 @@ fn excess_shapes_are_merged_without_losing_workers() {
             host: "f2".to_owned(),
             shapes: cores,
             processor_level: 0,
-            capabilities: muster_proto::Capabilities::ALL,
             featured: Vec::new(),
             counted: Vec::new(),
             sites: Vec::new(),
@@ -68,7 +67,6 @@ fn excess_shapes_are_merged_without_losing_workers() {
             is_stalled: false,
             search_paths: 0,
             reserve: None,
-            reserves_successors: false,
             holds_results: false,
         },
     );

@@ -246,7 +246,6 @@ impl ChildRegistry {
                 sched.resume(*child);
             }
             sched.set_search_paths(*child, offer.search_paths);
-            sched.set_capabilities(*child, offer.capabilities);
             sched.set_features(*child, offer);
             sched.set_sites_below(*child, &offer.sites);
             sched.set_counted_workers(*child, &offer.counted);

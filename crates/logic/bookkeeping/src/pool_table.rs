@@ -143,7 +143,6 @@ mod tests {
             host: "node".to_owned(),
             shapes: vec![(Resources::cores(4), 1)],
             processor_level: 0,
-            capabilities: muster_proto::Capabilities::ALL,
             featured: Vec::new(),
             counted: Vec::new(),
             sites: Vec::new(),
@@ -152,7 +151,6 @@ mod tests {
             is_stalled: false,
             search_paths: 0,
             reserve: None,
-            reserves_successors: false,
             holds_results: false,
         };
         // A worker's name contains its pool, here `big-gpu`. The worker `desk` is in no pool.

@@ -39,7 +39,6 @@
 //! attempts, retries, links and journals.
 
 mod avoidance;
-mod capabilities;
 mod check;
 mod child;
 mod child_table;
@@ -48,6 +47,7 @@ mod demand;
 mod drains;
 mod eligibility;
 mod estimates;
+mod exclusions;
 mod explain;
 mod file_groups;
 mod free_shapes;
@@ -245,17 +245,14 @@ impl Scheduler {
     /// A class exists while it has a reference or a task. Its run times are stored by category, and
     /// outlive the class.
     pub fn acquire_class(&mut self, spec: ClassSpec) -> ClassId {
-        let needs = spec.needs;
-        let class_id = self.classes.acquire(&spec).unwrap_or_else(|| {
+        self.classes.acquire(&spec).unwrap_or_else(|| {
             let category = self.categories.acquire(&spec.category);
             let supply = self.census.supply_for(&spec.request.resources);
             let class_id = self.classes.insert(spec, category, supply);
             self.limits.add_class(class_id, &self.classes.get(class_id).spec);
             self.apply_exclusions(class_id);
             class_id
-        });
-        self.add_needs(class_id, needs);
-        class_id
+        })
     }
 
     /// Undoes one call of [`Scheduler::acquire_class`]. Once a class has no references and no

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use muster_proto::limits::LOSSES_PER_TASK_MAX;
 use muster_proto::outcome::{AttemptEnd, AttemptReport, Failure, Loss, Outcome, OutcomeKind};
 use muster_proto::task::FileRef;
-use muster_proto::{AttemptId, Capabilities, TaskId, Time};
+use muster_proto::{AttemptId, TaskId, Time};
 use muster_sched::ChildId;
 
 use crate::attempts::Attempts;
@@ -154,7 +154,7 @@ impl Attempts {
         let attempt = state.attempt(task, attempt_no);
         let can_checkpoint =
             state.task_with_template(task).is_some_and(|(template, _)| template.checkpoint);
-        if can_checkpoint && leases.sched.is_capable(child, Capabilities::SNAPSHOTS) {
+        if can_checkpoint {
             // Let the task save a checkpoint. The lease ends when the child reports back.
             leases.outbox.vacate(link, attempt);
             return None;

@@ -74,7 +74,6 @@ struct ReserveSite {
     repeated_elsewhere: BTreeSet<TaskId>,
     /// The reserve size and limits that the site requests.
     requested: Option<ReserveOffer>,
-    takes_successors: bool,
     /// The most millicores that the site's workers have had lately.
     recent_cores_milli: u64,
     /// Since when the workers have had fewer, for example because their jobs are being replaced.
@@ -186,7 +185,6 @@ impl Reserves {
     pub fn set_offer(&mut self, now: Time, link: LinkId, offer: &Offer) {
         if let Some((_, site)) = self.site_at(link) {
             site.requested = offer.reserve.as_deref().cloned();
-            site.takes_successors = offer.reserves_successors;
             let cores = offer
                 .shapes
                 .iter()

@@ -10,7 +10,7 @@
 use muster_bookkeeping::RunClock;
 use muster_proto::outcome::Loss;
 use muster_proto::wire::Speculate;
-use muster_proto::{AttemptId, Capabilities, LinkId, TaskKey, Time};
+use muster_proto::{AttemptId, LinkId, TaskKey, Time};
 use muster_sched::{ChildId, Placement};
 
 use crate::attempts::leases::Leases;
@@ -49,18 +49,9 @@ impl Leases {
         let task = placement.key.task;
         let child = placement.child;
         let open_task = state.open.get(&task);
-        let was_leased_ahead =
-            open_task.is_some_and(|open_task| open_task.body.lease_ahead().is_some());
         // Do not speculate on a task whose predecessors are unfinished, because only their site has
         // its inputs.
-        //
-        // If the predecessors have finished, but only after the task was leased
-        // (`was_leased_ahead`), the child must report which of their results the task used.
-        // Children of older releases cannot do that.
-        if state.is_dependent(task)
-            || self.must_keep_result(state, placement.key)
-            || was_leased_ahead && !self.sched.is_capable(child, Capabilities::LEASES_AHEAD)
-        {
+        if state.is_dependent(task) || self.must_keep_result(state, placement.key) {
             self.sched.end_speculative_copy(placement.key);
             return;
         }

@@ -15,7 +15,7 @@ use muster_proto::features::{PROCESSOR, suffice};
 use muster_proto::fit::TimeNeed;
 use muster_proto::outcome::RunResult;
 use muster_proto::task::Template;
-use muster_proto::{Capabilities, Resources, TaskId, TemplateId};
+use muster_proto::{Resources, TaskId, TemplateId};
 use muster_sched::Scheduler;
 
 use crate::attempts::allocation::CategoryUsage;
@@ -52,9 +52,6 @@ pub(crate) struct VariantSettings {
     pub processor_level: u8,
     /// How much time a worker must have left before its batch job ends.
     pub time_need: Option<TimeNeed>,
-    /// The protocol capabilities that a worker or foreman must have. They depend on the inputs that
-    /// the task has received from other tasks.
-    needs: Capabilities,
     /// Whether the variant is for first attempts.
     is_first: bool,
 }
@@ -121,31 +118,8 @@ impl Variants {
         tasks: &LiveTasks,
         task: TaskId,
     ) -> Option<TemplateId> {
-        let open_task = state.open.get(&task)?;
-        let origin = open_task.template;
-        let task_variant = tasks.variant_of(task);
-        let has_archive = open_task.body.made_inputs().iter().any(|input| input.pack.is_some());
-        // Without `progress`, the task has received no inputs since it was submitted.
-        if open_task.body.progress.is_none() {
-            return Some(task_variant.unwrap_or(origin));
-        }
-        let submitted = &state.templates.get(&origin)?.template;
-        // Older workers and foremen cannot handle every input that a task receives from other
-        // tasks. They need a capability for a very large task description (`weight` is its size in
-        // bytes), for archives, and for overlays (files that are merged into another input).
-        let mut needs = Capabilities::of_weight(submitted.weight() + open_task.body.weight());
-        if has_archive {
-            needs = needs | Capabilities::PACKED_INPUTS;
-        }
-        if open_task.body.made_inputs().iter().any(|input| input.overlay.is_some()) {
-            needs = needs | Capabilities::OVERLAYS;
-        }
-        if needs == Capabilities::NONE {
-            return Some(task_variant.unwrap_or(origin));
-        }
-        let settings =
-            VariantSettings { needs, ..self.current_settings(task_variant, origin, submitted) };
-        Some(self.variant_of(state, origin, submitted, settings))
+        let origin = state.open.get(&task)?.template;
+        Some(tasks.variant_of(task).unwrap_or(origin))
     }
 
     /// Returns a task's current settings: those of `task_variant` if it has one, or else those for
@@ -271,18 +245,10 @@ impl Variants {
 }
 
 impl<'a> KnownWorkers<'a> {
-    /// Returns the resources of each kind of worker that can run a template's tasks. Workers from
-    /// older releases do not report their features, and are assumed to have all of them.
+    /// Returns the resources of each kind of worker that can run a template's tasks.
     pub fn shapes_for(self, template: &'a Template) -> impl Iterator<Item = &'a Resources> {
-        // Support for `SNAPSHOTS` identifies a release that also reports its features.
-        let can_check_features = |capabilities: Capabilities| {
-            !template.features.is_empty() && capabilities.contains(Capabilities::SNAPSHOTS)
-        };
-        let unchecked_shapes = self
-            .sched
-            .shapes(&template.excluded)
-            .filter(move |(_, capabilities)| !can_check_features(*capabilities))
-            .map(|(shape, _)| shape);
+        let plain_shapes =
+            self.sched.shapes(&template.excluded).filter(|_| template.features.is_empty());
         // A worker must also have the template's counted resources, unless they are counted for the
         // whole project.
         let mut request = template.request();
@@ -302,7 +268,7 @@ impl<'a> KnownWorkers<'a> {
             // Workers without counted resources are not listed.
             if request.counted.is_empty() { fits.all(|fits| fits) } else { fits.any(|fits| fits) }
         };
-        unchecked_shapes
+        plain_shapes
             .filter(has_counted)
             .chain(workers_with_features.map(|(_, worker)| &worker.shape))
             .filter(move |shape| resources.times_in(shape) > 0)
@@ -322,7 +288,6 @@ impl VariantSettings {
         let mut template = template.clone();
         template.resources = self.resources;
         template.time_need = self.time_need;
-        template.body_needs = template.body_needs | self.needs;
         if self.processor_level > 0 {
             template.features.push(format!("{PROCESSOR}{}", self.processor_level));
         }
@@ -334,7 +299,6 @@ impl VariantSettings {
         resources: Resources::cores(0),
         processor_level: 0,
         time_need: None,
-        needs: Capabilities::NONE,
         is_first: false,
     };
 }

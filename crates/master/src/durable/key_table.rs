@@ -104,7 +104,6 @@ fn fixed_options(template: &Template) -> Template {
         submit: None,
         submitter: None,
         output_dir: None,
-        body_needs: muster_proto::Capabilities::NONE,
         ..template.without_changeable_options()
     }
 }

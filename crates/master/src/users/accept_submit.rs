@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use muster_bookkeeping::send_after;
 use muster_proto::machine::Output;
-use muster_proto::task::{Dependency, TaskBody, Template};
+use muster_proto::task::{Dependency, TaskBody};
 use muster_proto::wire::{self, CloseCode, QueueSize, Submit, SubmitRefusal, TaskGroup};
-use muster_proto::{Capabilities, LinkId, TaskId, Time};
+use muster_proto::{LinkId, TaskId, Time};
 
 use crate::attempts::Attempts;
 use crate::attempts::variants::Variants;
@@ -100,7 +100,10 @@ pub(crate) fn number_group(
             journal.record(MasterEvent::Held(vec![(first, last)]), out);
         }
     }
-    complete_template(&mut template, sender.person.as_deref(), &tasks);
+    // Only the master may set the submitter.
+    if template.submitter != sender.person {
+        Arc::make_mut(&mut template).submitter.clone_from(&sender.person);
+    }
     let part = template.submit.map(|_| sender.part.clone());
     let state = journal.state();
     if let Some(later) = state.update_of_new_tasks(sender.session, &template) {
@@ -178,19 +181,5 @@ pub(crate) fn end_sessions(
     sessions.retain(|id| state.sessions.contains_key(id) && !state.ended_sessions.contains(id));
     if !sessions.is_empty() {
         journal.record(MasterEvent::SessionsEnded(sessions), out);
-    }
-}
-
-/// Fills in a template's submitter and required capabilities, which only the master may set.
-fn complete_template(template: &mut Arc<Template>, person: Option<&str>, tasks: &[TaskBody]) {
-    // Collect the protocol features that a worker or foreman needs for these tasks, including
-    // support for large descriptions. Features that only concern the master are left out.
-    let needs: Capabilities = tasks.iter().map(TaskBody::needs).collect();
-    let max_body_weight = tasks.iter().map(TaskBody::weight).max().unwrap_or(0);
-    let needs = needs | Capabilities::of_weight(template.weight() + max_body_weight);
-    let needs = needs.without(Capabilities::OF_MASTERS);
-    if (template.submitter.as_deref(), template.body_needs) != (person, needs) {
-        let template = Arc::make_mut(template);
-        (template.submitter, template.body_needs) = (person.map(str::to_owned), needs);
     }
 }

@@ -15,7 +15,7 @@ use muster_proto::limits::{SEPARATE_FILES_MAX, TASK_BYTES_MAX};
 use muster_proto::outcome::{ReturnedFile, RunResult};
 use muster_proto::task::{InputFile, OutputFile, TaskBody, Template};
 use muster_proto::wire::OptionChanges;
-use muster_proto::{Capabilities, RelPath, TaskId, TemplateId};
+use muster_proto::{RelPath, TaskId, TemplateId};
 
 use crate::attempts::variants::Variants;
 use crate::durable::snapshot::ITEM_BYTES;
@@ -54,7 +54,6 @@ pub(crate) fn amend_tasks(
     }
     for (template_id, tasks) in by_template {
         let old_template = &journal.state().templates[&template_id].template;
-        let needs: Capabilities = tasks.values().map(TaskBody::needs).collect();
         // The first task is representative, because all the tasks have the same options.
         let first = tasks.values().next();
         let keeps_old = |name: &RelPath| {
@@ -65,7 +64,6 @@ pub(crate) fn amend_tasks(
             inputs: merge_inputs(&old_template.inputs, &new_template.inputs, keeps_old),
             software: new_template.software.clone(),
             has_image: new_template.has_image,
-            body_needs: old_template.body_needs | needs.without(Capabilities::OF_MASTERS),
             ..Template::clone(old_template)
         };
         record_amended(journal, variants, template_id, amended, tasks, out);

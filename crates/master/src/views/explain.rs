@@ -271,7 +271,6 @@ impl Explainer<'_> {
                 used: self.leases.sched.used_project_resources().clone(),
                 total: total.clone(),
             },
-            WaitReason::EarlierRelease { missing } => WaitCause::EarlierRelease { missing },
             WaitReason::NoDirectory => WaitCause::NoDirectory,
             WaitReason::NoFeatures => {
                 WaitCause::NoFeatures { features: template.features.to_vec(), is_call }

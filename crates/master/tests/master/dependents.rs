@@ -10,7 +10,7 @@ use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Failure, OutcomeKind};
 use muster_proto::task::{Dependency, DependencyKind, InputFile, InputKind, TaskBody};
 use muster_proto::wire::{Frame, RetryTasks, Submit, SubmitRefusal, Submitted};
-use muster_proto::{Capabilities, LinkId, RelPath, TaskId};
+use muster_proto::{LinkId, RelPath, TaskId};
 
 use crate::harness::{Harness, digest, file, ran, template};
 
@@ -182,10 +182,11 @@ fn uncached_intermediate_output_is_freed_and_can_be_recomputed() {
     let user = harness.add_user();
     harness.submit(user, 1, template(0), 1);
     let dependency = Dependency { first: TaskId(1), last: TaskId(1), kind: output("out200") };
+    // A task with side effects is leased only after its predecessors have finished.
     let submit = |sequence, body: TaskBody| Submit {
         session: 5,
         sequence,
-        template: Arc::new(template(0)),
+        template: Arc::new(muster_proto::task::Template { side_effects: true, ..template(0) }),
         tasks: vec![body],
         ..Submit::default()
     };
@@ -194,10 +195,7 @@ fn uncached_intermediate_output_is_freed_and_can_be_recomputed() {
         submit(2, TaskBody { dependencies: [dependency].into(), ..TaskBody::default() }),
     );
     let site = harness.connect(&crate::harness::peer(muster_proto::Role::Foreman, "site"));
-    let mut offer = muster_testkit::samples::offer(1);
-    // This site gets a task only after the task's predecessors have finished.
-    offer.capabilities = Capabilities::ALL.without(Capabilities::LEASES_AHEAD);
-    harness.receive(site, offer);
+    harness.offer(site, 1);
     harness.list_held(site, &[]);
     let attempt = harness.take_assigned(site)[0];
     harness.finish(site, attempt, &[200]);

@@ -10,7 +10,7 @@ use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Failure, Loss, OutcomeKind, RunResult};
 use muster_proto::task::{Basis, Dependency, DependencyKind, LeaseAhead, TaskBody, Template};
 use muster_proto::wire::{Frame, Submit};
-use muster_proto::{Capabilities, LinkId, Role, TaskId};
+use muster_proto::{LinkId, Role, TaskId};
 use muster_testkit::samples::{self, first};
 
 use crate::harness::{Harness, TaskAttempt, acked, attempt_no, cancelled, peer, ran, template};
@@ -307,21 +307,12 @@ fn a_task_whose_predecessors_are_at_two_sites_waits_until_one_site_has_the_rest(
 }
 
 #[test]
-fn a_worker_or_a_foreman_of_an_earlier_release_gets_no_lease_ahead() {
-    let old_capabilities = Capabilities::ALL.without(Capabilities::LEASES_AHEAD);
-    for (role, capabilities) in
-        [(Role::Foreman, old_capabilities), (Role::Worker, Capabilities::ALL)]
-    {
-        let mut harness = Harness::new();
-        harness.submit_tasks(template(0), 1);
-        submit_after(&mut harness, template(0), 1, 1, Succeeded);
-        let child = harness.connect(&peer(role, "c1"));
-        let mut offer = samples::offer(4);
-        offer.capabilities = capabilities;
+fn a_worker_gets_no_lease_ahead() {
+    let mut harness = Harness::new();
+    harness.submit_tasks(template(0), 1);
+    submit_after(&mut harness, template(0), 1, 1, Succeeded);
 
-        harness.receive(child, offer);
-        harness.list_held(child, &[]);
+    let worker = harness.add_worker("w1", 4);
 
-        assert_eq!(harness.take_assigned(child), [first(1)]);
-    }
+    assert_eq!(harness.take_assigned(worker), [first(1)]);
 }

@@ -363,14 +363,7 @@ impl Site {
             input_bytes_max: 1_000,
             ..ReserveOffer::default()
         };
-        harness.receive(
-            self.link,
-            Offer {
-                reserve: Some(Box::new(reserve)),
-                reserves_successors: true,
-                ..samples::offer(1)
-            },
-        );
+        harness.receive(self.link, Offer { reserve: Some(Box::new(reserve)), ..samples::offer(1) });
         let reserved = self.reserve.clone().into_iter().map(attempt).collect();
         harness
             .receive(self.link, Inventory { reserved, ..samples::inventory(&self.leases, true) });

@@ -339,7 +339,6 @@ fn a_task_that_takes_too_much_memory_gets_twice_as_much_once() {
             shapes,
             processor_level,
             search_paths: 0,
-            capabilities: muster_proto::Capabilities::ALL,
             featured: Vec::new(),
             counted: Vec::new(),
             sites: Vec::new(),
@@ -347,7 +346,6 @@ fn a_task_that_takes_too_much_memory_gets_twice_as_much_once() {
             is_disk_full: false,
             is_stalled: false,
             reserve: None,
-            reserves_successors: false,
             holds_results: false,
         },
     );

@@ -29,7 +29,6 @@ fn offer(harness: &mut Harness, worker: LinkId, shape: Resources, processor_leve
             shapes,
             processor_level,
             search_paths: 0,
-            capabilities: muster_proto::Capabilities::ALL,
             featured: vec![FeaturedWorker {
                 features,
                 shape,
@@ -41,7 +40,6 @@ fn offer(harness: &mut Harness, worker: LinkId, shape: Resources, processor_leve
             is_disk_full: false,
             is_stalled: false,
             reserve: None,
-            reserves_successors: false,
             holds_results: false,
         },
     );

@@ -103,7 +103,7 @@ fn to_legacy_outputs(outputs: &[OutputFile]) -> Vec<OutputFile> {
 impl From<&model::Template> for Template {
     fn from(template: &model::Template) -> Template {
         let mut outputs = to_legacy_outputs(&template.outputs);
-        if template.needs().contains(crate::Capabilities::SNAPSHOTS) {
+        if template.outputs.iter().any(|output| output.when == model::ReturnWhen::Checkpoint) {
             allow_existing_outputs(&mut outputs);
         }
         Template {

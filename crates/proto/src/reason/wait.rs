@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Restart;
 use crate::counted::Counted;
-use crate::{Capabilities, RelPath, Resources, Span, TaskId};
+use crate::{RelPath, Resources, Span, TaskId};
 
 /// Why a task waits at its master, and why no pool starts a worker for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,8 +52,6 @@ pub enum WaitCause {
     ProjectHasTooFew { needed: Counted, total: Counted },
     /// The `needed` project-wide resources are in use, or go to other tasks first.
     ProjectResourcesInUse { needed: Counted, used: Counted, total: Counted },
-    /// Every child that is large enough runs an older release without the `missing` capabilities.
-    EarlierRelease { missing: Capabilities },
     /// No worker can access the directory in which the task runs.
     NoDirectory,
     /// No worker that the task fits has all `features`. If the task is a function call

@@ -84,10 +84,6 @@ impl Display for WaitCause {
                 "the task needs {needed} of the project; {}",
                 describe_project_resources(used, total)
             ),
-            WaitCause::EarlierRelease { missing } => write!(
-                f,
-                "all large enough workers or their foremen run an earlier release, which cannot run tasks with {missing}; upgrade them"
-            ),
             WaitCause::Unconfinable(refusal) => refusal.fmt(f),
             WaitCause::NoDirectory => f.write_str(
                 "no worker sees the directory of the task at the moment; it runs as soon as one does. If no pool will start such a worker, start one, or submit without --in-place",

@@ -24,6 +24,7 @@ use crate::reason::{Explanation, Sentence};
 use crate::resources::Resources;
 use crate::submit::Rows;
 use crate::tagged::{self, DecodeError};
+use crate::tagged_fields;
 use crate::task::{Basis, InputFile, TaskBody, Template};
 use crate::time::Span;
 use crate::usage::UsageRows;
@@ -50,7 +51,6 @@ use crate::wire::status::{Status, StatusReply};
 use crate::wire::submits::{QuerySubmit, SubmitInfo};
 use crate::wire::take_over::{CopyStarted, RaiseEpoch};
 use crate::wire::task_states::{DescribeQueue, QueryStates, QueueInfo, TaskStates};
-use crate::{Capabilities, tagged_fields};
 
 /// Generates `FrameKind`, `Frame` and their codec from one list of names and numbers.
 macro_rules! frames {
@@ -293,9 +293,6 @@ pub struct Offer {
     pub shapes: Vec<(Resources, u32)>,
     /// The highest CPU level of the workers, from 1 to 4 on x86-64, or 0 if unknown.
     pub processor_level: u8,
-    /// The Muster capabilities that the child supports. A foreman lists a capability only if the
-    /// foreman itself and at least one of its children support it.
-    pub capabilities: Capabilities,
     /// The workers that have features. Identical workers are listed once.
     pub featured: Vec<crate::features::FeaturedWorker>,
     /// The sites of the foremen below the sender, at any depth.
@@ -315,14 +312,12 @@ pub struct Offer {
     pub reserve: Option<Box<ReserveOffer>>,
     /// Whether the child's disk has stalled. The child then gets no new task, and keeps its leases.
     pub is_stalled: bool,
-    /// Whether the reserve may hold tasks that wait for other tasks.
-    pub reserves_successors: bool,
     /// Whether a worker holds every result back, so that its slots are free before its parent knows.
     pub holds_results: bool,
 }
 
 tagged_fields!(Offer {
-    fixed: [host, shapes, processor_level, capabilities],
+    fixed: [host, shapes, processor_level],
     required: [],
     ignorable: [
         featured,
@@ -333,7 +328,6 @@ tagged_fields!(Offer {
         search_paths,
         reserve,
         is_stalled,
-        reserves_successors,
         holds_results
     ],
 });

@@ -4,7 +4,6 @@ mod frames;
 
 use std::sync::Arc;
 
-use muster_proto::Capabilities;
 use muster_proto::allocation::AllocationMode;
 use muster_proto::counted::Counted;
 use muster_proto::legacy::outputs::{EntryKind, OutputEntry, split};
@@ -232,7 +231,6 @@ impl Draw {
             batch_job: self.optional(|draw| draw.text(300)),
             output_dir: self.optional(Self::output_dir),
             submit: self.optional(|_| SubmitKey([9; 16])),
-            body_needs: self.pick(&[Capabilities::NONE, Capabilities::ALL]),
             excluded_paths: Vec::from_iter(self.optional(|_| "*.tmp".to_owned())),
             checkpoint_interval: self.optional(|draw| Span(draw.number())),
             counted: self.counted(),

@@ -84,8 +84,6 @@ fn every_frame_kind_matches_its_golden_file() {
         let mut frames = samples(kind);
         if kind.has_tagged_fields() {
             frames.extend(schema_9_samples().into_iter().filter(|frame| frame.kind() == kind));
-            frames =
-                Vec::from_iter(frames.into_iter().map(crate::waste_samples::with_v9_capabilities));
         }
         let bytes: Vec<Vec<u8>> = frames.iter().map(encoded).collect();
         golden(&file_name(kind, usual_schema(kind)), &bytes, advice);

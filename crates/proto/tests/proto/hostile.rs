@@ -278,7 +278,6 @@ fn invalid_offers_are_refused() {
         host: "node07".to_owned(),
         shapes,
         processor_level: 0,
-        capabilities: muster_proto::Capabilities::ALL,
         featured: Vec::new(),
         counted: Vec::new(),
         sites: Vec::new(),
@@ -287,7 +286,6 @@ fn invalid_offers_are_refused() {
         is_stalled: false,
         search_paths: 0,
         reserve: None,
-        reserves_successors: false,
         holds_results: false,
     };
     let small = Resources::cores(1);
@@ -308,7 +306,6 @@ fn invalid_offers_are_refused() {
                 host: host.to_owned(),
                 shapes: Vec::new(),
                 processor_level: 0,
-                capabilities: muster_proto::Capabilities::ALL,
                 featured: Vec::new(),
                 counted: Vec::new(),
                 sites: Vec::new(),
@@ -317,7 +314,6 @@ fn invalid_offers_are_refused() {
                 is_stalled: false,
                 search_paths: 0,
                 reserve: None,
-                reserves_successors: false,
                 holds_results: false,
             },
             host,

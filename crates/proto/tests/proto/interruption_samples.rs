@@ -33,7 +33,6 @@ pub fn samples() -> Vec<Frame> {
         host: "node07".to_owned(),
         shapes: vec![(shape, 1)],
         processor_level: 0,
-        capabilities: muster_proto::Capabilities::ALL,
         featured,
         sites: Vec::new(),
         protection: Vec::new(),
@@ -42,7 +41,6 @@ pub fn samples() -> Vec<Frame> {
         is_stalled: false,
         search_paths: 0,
         reserve: None,
-        reserves_successors: false,
         holds_results: false,
     };
     let held_attempt = HeldAttempt {

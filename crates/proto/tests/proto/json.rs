@@ -35,12 +35,8 @@ fn json(frame: &Frame) -> Value {
 #[test]
 fn json_payloads_match_golden_files() {
     for &kind in FrameKind::ALL {
-        let lines: String = samples(kind)
-            .into_iter()
-            // The golden files list only the capability flags that wire version 9 had.
-            .map(crate::waste_samples::with_v9_capabilities)
-            .map(|frame| json(&frame).to_string() + "\n")
-            .collect();
+        let lines: String =
+            samples(kind).into_iter().map(|frame| json(&frame).to_string() + "\n").collect();
         let name = format!("{:03}.jsonl", kind as u16);
         let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/json").join(&name);
         if !path.exists() && std::env::var("MUSTER_GOLDEN").is_ok_and(|mode| mode == "write") {

@@ -15,9 +15,7 @@ use muster_proto::wire::{
     PoolSummary, PoolTime, Pools, ProjectInfo, QueryStates, QuerySubmit, QueueInfo, QueueSize,
     RaiseEpoch, Reports, StateRange, StatusReply, Submit, SubmitInfo, SubmitRecord, TaskStates,
 };
-use muster_proto::{
-    AttemptNo, Capabilities, Epoch, Incarnation, MasterId, Resources, Span, TaskId,
-};
+use muster_proto::{AttemptNo, Epoch, Incarnation, MasterId, Resources, Span, TaskId};
 
 use crate::failure_samples::exhausted;
 use crate::samples::{body, demand, path, run_result, template_in_place};
@@ -77,7 +75,6 @@ pub fn schema_7_samples() -> Vec<Frame> {
         host: "node07".to_owned(),
         shapes: vec![(Resources::cores(16), 40)],
         processor_level: 4,
-        capabilities: muster_proto::Capabilities::ALL,
         featured: Vec::new(),
         counted: Vec::new(),
         sites: Vec::new(),
@@ -86,7 +83,6 @@ pub fn schema_7_samples() -> Vec<Frame> {
         is_stalled: false,
         search_paths: 0,
         reserve: None,
-        reserves_successors: false,
         holds_results: false,
     };
     vec![reports.into(), outcomes.into(), offer.into()]
@@ -147,7 +143,7 @@ pub fn schema_9_samples() -> Vec<Frame> {
     submit.tasks[0].output_dir.clone_from(&output_dir);
     let template = Arc::make_mut(&mut submit.template);
     template.output_dir.clone_from(&output_dir);
-    (template.submit, template.body_needs) = (Some(KEY), Capabilities::SOFTWARE);
+    template.submit = Some(KEY);
     let outcome = Outcome {
         task: TaskId(1),
         kind: OutcomeKind::Cancelled,

@@ -10,7 +10,7 @@ use muster_proto::reason::{
 use muster_proto::usage::Budget;
 use muster_proto::wire::JobEndCause;
 use muster_proto::wire::{PendingJobs, StandbyState, StandbyStatus};
-use muster_proto::{AttemptNo, Capabilities, Epoch, Peer, RelPath, Resources, Role, Span, TaskId};
+use muster_proto::{AttemptNo, Epoch, Peer, RelPath, Resources, Role, Span, TaskId};
 
 use crate::waste_samples::job_end;
 
@@ -100,7 +100,6 @@ pub fn wait_causes() -> Vec<WaitCause> {
         WaitCause::NoCountedResources { needed: licences(1) },
         WaitCause::ProjectHasTooFew { needed: licences(3), total: licences(2) },
         WaitCause::ProjectResourcesInUse { needed: licences(1), used: licences(2), total: licences(2) },
-        WaitCause::EarlierRelease { missing: Capabilities::FEATURES },
         WaitCause::NoDirectory,
         WaitCause::NoFeatures { features: vec![text("matlab")], is_call: true },
         WaitCause::NotServed { is_call: true },

@@ -36,12 +36,7 @@ fn reserve_fields_match_golden_file() {
         span: Some(Span::secs(60)),
     };
     let frames: [Frame; 3] = [
-        Offer {
-            reserve: Some(Box::new(reserve)),
-            capabilities: muster_proto::Capabilities::NONE,
-            ..offer
-        }
-        .into(),
+        Offer { reserve: Some(Box::new(reserve)), ..offer }.into(),
         Inventory {
             reserved: vec![attempt],
             lost: vec![(attempt, Loss::Evicted)],

@@ -327,7 +327,6 @@ fn empty_offer() -> Offer {
         host: String::new(),
         shapes: Vec::new(),
         processor_level: 0,
-        capabilities: muster_proto::Capabilities::ALL,
         featured: Vec::new(),
         counted: Vec::new(),
         sites: Vec::new(),
@@ -336,7 +335,6 @@ fn empty_offer() -> Offer {
         is_stalled: false,
         search_paths: 0,
         reserve: None,
-        reserves_successors: false,
         holds_results: false,
     }
 }

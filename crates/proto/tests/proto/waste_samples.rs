@@ -8,7 +8,7 @@ use muster_proto::wire::{
     Backlog, CutAttempt, EndedPoolJob, Frame, GrowablePool, JobEnd, JobEndCause, JobEnded,
     Outcomes, Pools,
 };
-use muster_proto::{Capabilities, MasterId, Span, TaskId};
+use muster_proto::{MasterId, Span, TaskId};
 
 use crate::golden::{decoded, encoded, golden};
 use crate::samples::{attempt_no, run_result};
@@ -33,23 +33,6 @@ fn host_and_job_frames_match_golden_files() {
         golden(&name, &[encoded(&frame)], "a released payload is frozen");
         assert_eq!(decoded(&encoded(&frame)), Some(frame));
     }
-}
-
-/// Removes the capabilities added after wire version 9 from an `Offer`, so that it matches the
-/// golden files.
-pub fn with_v9_capabilities(mut frame: Frame) -> Frame {
-    if let Frame::Offer(offer) = &mut frame {
-        offer.capabilities = offer.capabilities.without(
-            Capabilities::EXCLUDE
-                | Capabilities::LARGE_TASKS
-                | Capabilities::DESTINATIONS
-                | Capabilities::WHOLE_DIRECTORY
-                | Capabilities::OVERLAYS
-                | Capabilities::FETCH_REPORTS
-                | Capabilities::NODES,
-        );
-    }
-    frame
 }
 
 pub fn backlog() -> Frame {

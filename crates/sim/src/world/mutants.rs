@@ -11,7 +11,7 @@ use muster_proto::machine::{FetchResult, Record};
 use muster_proto::outcome::{AttemptEnd, Failure, Loss, RunResult};
 use muster_proto::task::TaskBody;
 use muster_proto::wire::{Frame, Reports};
-use muster_proto::{Capabilities, Digest, LinkId, Role, Span};
+use muster_proto::{Digest, LinkId, Role, Span};
 
 use crate::actor::{ActorId, Observer, RoleStateMachine};
 use crate::scripted_task::{EXIT_NOT_FOUND, LICENCE, STATE, path};
@@ -80,8 +80,8 @@ pub enum Mutant {
     /// After an out-of-memory failure, the master chooses the retry's memory by looking at all
     /// workers, including workers that cannot run the task.
     SizeByAnyWorker,
-    /// `--delay` sets the time between leases, instead of the time between task starts.
-    PaceLeases,
+    /// The master waits only half of `--delay` between task starts.
+    HalveDelay,
     /// A run whose worker reconnects is cancelled, regardless of its progress.
     CancelReturningRun,
     /// Journal records are synced without the files that they reference.
@@ -226,6 +226,17 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                     }
                 }
             }
+            (Mutant::HalveDelay, Role::Master, Frame::Submit(submit)) => {
+                let interval = &mut Arc::make_mut(&mut submit.template).start_interval;
+                *interval = interval.map(|interval| Span(interval.0 / 2));
+            }
+            // Workers get the submitted template, so that only the times of the starts are wrong.
+            (Mutant::HalveDelay, Role::Worker, Frame::Assign(assign)) => {
+                for (_, template) in &mut assign.templates {
+                    let interval = &mut Arc::make_mut(template).start_interval;
+                    *interval = interval.map(|interval| Span(interval.0 * 2));
+                }
+            }
             (_, Role::Worker, Frame::Assign(assign)) => {
                 assign.tasks.iter_mut().for_each(|task| mutate_body(mutant, &mut task.body))
             }
@@ -247,9 +258,6 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             }
             (Mutant::PinSiteOutputs, Role::Master, Frame::Offer(offer)) => {
                 offer.is_disk_full = false
-            }
-            (Mutant::PaceLeases, Role::Master, Frame::Offer(offer)) => {
-                offer.capabilities = offer.capabilities.without(Capabilities::START_REPORTS)
             }
             (Mutant::CancelReturningRun, Role::Master, Frame::Inventory(inventory)) => {
                 for held in &mut inventory.held {

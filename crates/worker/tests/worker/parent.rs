@@ -37,7 +37,6 @@ fn a_new_parent_gets_the_offer_and_an_empty_inventory() {
             host: "node07".to_owned(),
             shapes: vec![(shape, 1)],
             processor_level: 0,
-            capabilities: muster_proto::Capabilities::ALL,
             featured: vec![muster_proto::features::FeaturedWorker {
                 features: ["matlab".to_owned()].into(),
                 shape,
@@ -50,7 +49,6 @@ fn a_new_parent_gets_the_offer_and_an_empty_inventory() {
             is_stalled: false,
             search_paths: 0,
             reserve: None,
-            reserves_successors: false,
             holds_results: false,
         })
     );
@@ -175,7 +173,6 @@ fn only_the_parent_can_assign_and_cancel() {
             host: String::new(),
             shapes: Vec::new(),
             processor_level: 0,
-            capabilities: muster_proto::Capabilities::ALL,
             featured: Vec::new(),
             counted: Vec::new(),
             sites: Vec::new(),
@@ -184,7 +181,6 @@ fn only_the_parent_can_assign_and_cancel() {
             is_stalled: false,
             search_paths: 0,
             reserve: None,
-            reserves_successors: false,
             holds_results: false,
         },
     );

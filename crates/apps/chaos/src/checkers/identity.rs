@@ -77,11 +77,10 @@ impl IdentityChecker {
 }
 
 /// Returns whether a run matches the submitted task. Ignores the fields that the master chooses:
-/// resources, the required CPU type (a `PROCESSOR` feature) and capabilities (`body_needs`).
+/// resources and the required CPU type (a `PROCESSOR` feature).
 fn matches_submission(submission: &TaskDescription, run: &SimulatedRun) -> bool {
     let mut expected = Template {
         resources: run.template.resources,
-        body_needs: run.template.body_needs,
         submitter: submission.submitter.clone(),
         ..Template::clone(&submission.template)
     };

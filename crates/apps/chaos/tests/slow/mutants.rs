@@ -156,7 +156,7 @@ fn m14_sizing_retry_by_ineligible_worker_is_caught() {
 
 #[test]
 fn spacing_leases_instead_of_starts_is_caught() {
-    assert_caught(Mutant::PaceLeases, 20, &["limits"]);
+    assert_caught(Mutant::HalveDelay, 20, &["limits"]);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use muster_proto::fit::{Request, WorkerLimits, usable_time};
 use muster_proto::limits::WORKER_DISK_BYTES;
 use muster_proto::rng::Rng;
 use muster_proto::task::{FileRef, Policy};
-use muster_proto::{Capabilities, MasterId, Resources, Span, TaskId, TaskKey, Time};
+use muster_proto::{MasterId, Resources, Span, TaskId, TaskKey, Time};
 use muster_sched::{ChildId, ChildKind, ClassSpec, Scheduler, TaskInputs};
 
 /// A node's defaults, which apply unless the job script overrides them. The pool does not know
@@ -89,7 +89,6 @@ fn random_task_class(rng: &mut Rng) -> ClassSpec {
         start_interval: None,
         template: None,
         group: None,
-        needs: Capabilities::NONE,
         trust: muster_proto::protection::TrustFacts::default(),
     }
 }

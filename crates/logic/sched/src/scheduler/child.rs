@@ -19,7 +19,7 @@ use muster_proto::limits::{
 };
 use muster_proto::nodes::JobLayout;
 use muster_proto::task::FileRef;
-use muster_proto::{Capabilities, Resources, Role, Span, Time};
+use muster_proto::{Resources, Role, Span, Time};
 use rustc_hash::{FxBuildHasher, FxHashSet};
 
 use super::class::{ClassId, ClassTable};
@@ -192,8 +192,6 @@ pub(super) struct Child {
     /// Classes that the child must not run even if they fit. Either the child has refused the
     /// class, the class excludes the child by name, or the class's tasks keep failing on the child.
     pub excluded: BTreeSet<ClassId>,
-    /// The task features that the child's release supports.
-    pub capabilities: Capabilities,
     /// The child's workers that have features, or `None` if they are not all known.
     pub featured: Option<Vec<muster_proto::features::FeaturedWorker>>,
     pub health: Health,
@@ -237,7 +235,6 @@ impl Child {
             files: AssumedFiles::default(),
             ended_task_inputs: VecDeque::new(),
             excluded: BTreeSet::new(),
-            capabilities: Capabilities::ALL,
             featured: None,
             health: Health::default(),
             ends: None,

@@ -14,7 +14,7 @@ use muster_proto::sizes::Size;
 use muster_proto::submit::SubmitKey;
 use muster_proto::task::Command;
 use muster_proto::task::{Policy, Template};
-use muster_proto::{Capabilities, MasterId, Span, TaskKey, TemplateId, Time};
+use muster_proto::{MasterId, Span, TaskKey, TemplateId, Time};
 use rustc_hash::FxBuildHasher;
 
 use super::child_table::ChildRef;
@@ -69,8 +69,6 @@ pub struct ClassSpec {
     pub group: Option<LimitGroup>,
     /// Set if the class holds only the tasks of one template.
     pub template: Option<TemplateId>,
-    /// The capabilities that a child's release must have.
-    pub needs: Capabilities,
     /// The hosts, workers and sites on which the tasks must not run.
     pub excluded: Vec<String>,
     /// The time that a worker must have left, independently of the tasks' time limit.
@@ -115,7 +113,6 @@ impl ClassSpec {
                 }
                 Command::Exec(_) | Command::Noop => 0,
             },
-            needs: template.needs().without(Capabilities::OF_MASTERS),
             has_speculation: template.speculation,
             needs_permits: template.running_max.is_some() || template.start_interval.is_some(),
             leased_max: None,
@@ -140,9 +137,6 @@ pub(super) struct WatchedAttempt {
 #[derive(Debug)]
 pub(super) struct Class {
     pub spec: Arc<ClassSpec>,
-    /// The capabilities that a child's release needs to run the tasks. Unlike `spec.needs`, this
-    /// set can grow (see `Scheduler::add_needs`).
-    pub needs: Capabilities,
     pub category: CategoryIndex,
     pub step: StepId,
     pub project_share: ProjectIndex,
@@ -249,7 +243,6 @@ impl ClassTable {
         let class_id = self.classes.insert(Class {
             step: self.steps.acquire(&spec),
             spec: Arc::clone(&spec),
-            needs: Capabilities::NONE,
             category,
             project_share,
             submitter_share,

@@ -207,8 +207,7 @@ impl Scheduler {
             let mut features = class.spec.features.split_ascii_whitespace();
             // `child.excluded` lists the classes that the worker must not run, but not why. Assume
             // that the class's directory (`place`) is missing only if there is no other reason.
-            let has_other_reason = !child.capabilities.contains(class.needs)
-                || child.has_name_among(&class.spec.excluded)
+            let has_other_reason = child.has_name_among(&class.spec.excluded)
                 || Self::failing_until(class_id, child).is_some()
                 || (self.describe_class(class_id).misfit(limits, Span::ZERO))
                     .is_some_and(|misfit| matches!(misfit, Misfit::Confinement(_)))

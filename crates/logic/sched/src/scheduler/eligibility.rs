@@ -25,7 +25,6 @@ pub(super) enum Ineligible {
     /// - The child has refused the class.
     /// - The class's `--exclude` list names the child.
     /// - The class keeps failing on the child.
-    /// - The child's release is too old.
     Refused,
     /// A user or the site's operator keeps tasks away from the child.
     Drained,

@@ -20,7 +20,7 @@ mod neighbours;
 use std::collections::BTreeMap;
 
 use muster_proto::task::FileRef;
-use muster_proto::{Capabilities, Span, TaskKey, Time};
+use muster_proto::{Span, TaskKey, Time};
 use rustc_hash::FxHashMap;
 
 use self::cpu_speed::CpuSpeed;
@@ -70,8 +70,7 @@ pub(super) struct Fetch {
     /// All large inputs of the task.
     pub inputs: Vec<FileRef>,
     /// The inputs whose download is being timed, which are also counted in [`Site::awaited`]. Empty
-    /// if the download cannot be timed, because the child's release is too old to report when
-    /// downloads end, or because the task also waited for a slot.
+    /// if the download cannot be timed because the task also waited for a slot.
     pub awaited: Vec<FileRef>,
     /// Whether the child has been asked to give the task back.
     pub is_recalled: bool,
@@ -217,12 +216,9 @@ impl Estimates {
     /// Starts tracking the downloads of a new lease, if its site lacks a large input.
     pub fn begin_fetch(&mut self, now: Time, task: TaskIndex, child: &Child, inputs: &[FileRef]) {
         let site = &mut self.sites[child.site_index];
-        let mut awaited = Vec::from_iter(site.missing(inputs));
+        let awaited = Vec::from_iter(site.missing(inputs));
         if awaited.is_empty() {
             return;
-        }
-        if !child.capabilities.contains(Capabilities::FETCH_REPORTS) {
-            awaited.clear();
         }
         for file in &awaited {
             *site.awaited.entry(file_prefix(*file)).or_insert_with(|| {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use muster_proto::counted::CountedWorker;
 use muster_proto::fit::Request;
 use muster_proto::reason::TasksAhead;
-use muster_proto::{Capabilities, Resources, TaskKey, Time};
+use muster_proto::{Resources, TaskKey, Time};
 
 use super::child::Child;
 use super::eligibility::Ineligible;
@@ -32,11 +32,6 @@ pub enum WaitReason {
     ProjectHasTooFew,
     /// The project's counted resources are in use, or go to other tasks first.
     ProjectResourcesInUse,
-    /// The children that are large enough run an earlier release that cannot run the task.
-    EarlierRelease {
-        /// The capabilities that the earlier release lacks.
-        missing: Capabilities,
-    },
     /// `--exclude` rules out the children that the task fits.
     Excluded,
     /// Tasks of this class fail immediately on the children that they fit.
@@ -270,13 +265,9 @@ impl Scheduler {
     /// Returns why all the `fitting` children refuse a class.
     fn explain_refusal(&self, class_id: ClassId, fitting: &[&Child]) -> WaitReason {
         let class = self.classes.get(class_id);
-        let missing = fitting.iter().map(|child| class.needs.without(child.capabilities));
-        let missing: Capabilities = missing.collect();
         let retry_times = fitting.iter().filter_map(|child| Self::failing_until(class_id, child));
         if let Some(until) = retry_times.min() {
             WaitReason::HostsFail { until }
-        } else if missing != Capabilities::NONE {
-            WaitReason::EarlierRelease { missing }
         } else if fitting.iter().all(|child| child.has_name_among(&class.spec.excluded)) {
             WaitReason::Excluded
         } else if !class.spec.place.is_empty() {
@@ -290,15 +281,10 @@ impl Scheduler {
         }
     }
 
-    /// Returns the worker shapes of all children that `excluded` does not name, each with its
-    /// child's capabilities.
-    pub fn shapes<'a>(
-        &'a self,
-        excluded: &'a [String],
-    ) -> impl Iterator<Item = (&'a Resources, muster_proto::Capabilities)> {
+    /// Returns the worker shapes of all children that `excluded` does not name.
+    pub fn shapes<'a>(&'a self, excluded: &'a [String]) -> impl Iterator<Item = &'a Resources> {
         let allowed_children = self.children.iter().filter(|child| !child.has_name_among(excluded));
-        allowed_children
-            .flat_map(|child| child.shapes.iter().map(|(shape, _)| (shape, child.capabilities)))
+        allowed_children.flat_map(|child| child.shapes.iter().map(|(shape, _)| shape))
     }
 
     /// Whether a name from `--exclude` matches a child.

@@ -2,21 +2,18 @@
 //! site before its dependencies have finished. The scheduler itself does not track these leases,
 //! because they occupy no slot.
 
+use muster_proto::TaskKey;
 use muster_proto::task::Algorithm;
-use muster_proto::{Capabilities, TaskKey};
 
 use super::indices::ChildIndex;
 use super::{ChildId, ChildKind, ClassId, Scheduler};
 
 impl Scheduler {
-    /// Returns whether `child` is a foreman that supports leasing ahead and can currently be given
-    /// work.
+    /// Returns whether `child` is a foreman that can currently be given work.
     pub fn takes_leases_ahead(&self, child: ChildId) -> bool {
         self.children.find(child).is_some_and(|index| {
             let child = self.children.get(index);
-            child.kind == ChildKind::Foreman
-                && child.is_placeable()
-                && child.capabilities.contains(Capabilities::LEASES_AHEAD)
+            child.kind == ChildKind::Foreman && child.is_placeable()
         })
     }
 

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::machine::Deadline;
-use muster_proto::{Capabilities, Span, TaskKey, Time};
+use muster_proto::{Span, TaskKey, Time};
 
 use super::class::{ClassSpec, LimitGroup};
 use super::indices::{ChildIndex, TaskIndex};
@@ -162,13 +162,8 @@ impl Scheduler {
         };
         state.attempt_count += 1;
         if let Some(interval) = spec.start_interval {
-            // Wait for a start report only if the child supports `START_REPORTS`. For an older
-            // child, count the interval from now, because waiting would block the group until the
-            // task ends.
             state.next_start = self.now + interval;
-            let reports_starts =
-                self.children.get(child).capabilities.contains(Capabilities::START_REPORTS);
-            state.unreported_starts.extend(reports_starts.then_some((task, child)));
+            state.unreported_starts.insert(task, child);
         }
     }
 

@@ -82,7 +82,6 @@ impl Scheduler {
             self.total_resources.add_sum(self.children.get(index).total());
             self.census.add(&self.children.get(index).shapes);
             self.prefetched_count += self.children.get(index).prefetched_leases();
-            self.exclude_unsupported(index);
             self.exclude_unsuited(index);
         }
     }

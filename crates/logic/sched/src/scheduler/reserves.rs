@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use muster_proto::limits::RESERVED_TASKS_MAX;
 use muster_proto::wire::{ReserveOffer, WaitingTasks};
-use muster_proto::{Capabilities, Span, TaskKey};
+use muster_proto::{Span, TaskKey};
 use rustc_hash::FxHashMap;
 
 use super::indices::{ChildIndex, SubmitterIndex, TaskIndex};
@@ -144,12 +144,7 @@ impl Scheduler {
         };
         let entry = self.classes.get(class);
         let request = &entry.spec.request;
-        // Skip the capability check for a site without workers, which reports no capabilities yet.
-        let lacks_capabilities =
-            child.capabilities != Capabilities::NONE && !child.capabilities.contains(entry.needs);
-        if lacks_capabilities
-            || child.has_name_among(&entry.spec.excluded)
-            || Self::failing_until(class, child).is_some()
+        if child.has_name_among(&entry.spec.excluded) || Self::failing_until(class, child).is_some()
         {
             return ReserveSlots::default();
         }

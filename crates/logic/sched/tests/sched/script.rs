@@ -324,7 +324,6 @@ impl World {
             time_need: None,
             group: value("at_most=")
                 .map(|_| LimitGroup::Template(muster_proto::TemplateId(self.tasks.len() as u32))),
-            needs: muster_proto::Capabilities::NONE,
             start_interval: None,
             template: None,
             trust: muster_proto::protection::TrustFacts::default(),

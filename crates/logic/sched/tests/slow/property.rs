@@ -131,7 +131,6 @@ impl World {
                     time_need: None,
                     group: (n % 4 == 0)
                         .then_some(LimitGroup::Template(muster_proto::TemplateId(n as u32))),
-                    needs: muster_proto::Capabilities::NONE,
                     start_interval: None,
                     template: None,
                     trust: muster_proto::protection::TrustFacts::default(),

@@ -98,7 +98,6 @@ struct SitePlan<'a> {
     child: ChildId,
     link: LinkId,
     offer: &'a ReserveOffer,
-    takes_successors: bool,
     recent_cores_milli: u64,
     /// How long the planned tasks would keep each kind of slot busy.
     planned_work: BTreeMap<Slots, Span>,
@@ -165,7 +164,6 @@ impl<'a> Planner<'a> {
                 child,
                 link,
                 offer: site.requested.as_ref()?,
-                takes_successors: site.takes_successors,
                 recent_cores_milli: site.recent_cores_milli(now),
                 planned_work: BTreeMap::new(),
                 following_work: BTreeMap::new(),

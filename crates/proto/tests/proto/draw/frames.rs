@@ -65,7 +65,6 @@ impl Draw {
             host: self.text(255),
             shapes,
             processor_level: (self.any_u32() % 5) as u8,
-            capabilities: muster_proto::Capabilities::ALL,
             featured: self.list_of(4, |draw| FeaturedWorker {
                 features: draw.list_of(4, Self::name).into_iter().collect(),
                 shape: draw.resources(),
@@ -87,7 +86,6 @@ impl Draw {
             is_stalled: false,
             search_paths: 0,
             reserve: None,
-            reserves_successors: false,
             holds_results: false,
         }
     }

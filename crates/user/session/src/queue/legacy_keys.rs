@@ -18,7 +18,7 @@ use muster_proto::submit::SubmitKey;
 use muster_proto::task::Template;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::KnownState;
-use muster_proto::{Capabilities, TaskId, tagged};
+use muster_proto::{TaskId, tagged};
 use muster_study::digest::hash_prefix;
 
 use super::PendingTask;
@@ -137,7 +137,6 @@ fn digest_of(task: &PendingTask) -> Option<u64> {
     let body = &task.body;
     let options = Template {
         inputs: Vec::new(),
-        body_needs: Capabilities::default(),
         // Ignore the `in_place` settings, because they name a marker directory that each process
         // creates for itself. Only `is_in_place` is hashed.
         in_place: None,

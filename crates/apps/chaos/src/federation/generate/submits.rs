@@ -18,7 +18,7 @@ use muster_proto::task::{
     InPlace, InputFile, InputKind, OutputFile, OutputLocation, OutputNeed, Policy, ReturnWhen,
     SiteDestination, TaskBody, Template,
 };
-use muster_proto::{Capabilities, RelPath, Resources, Span, TaskId};
+use muster_proto::{RelPath, Resources, Span, TaskId};
 
 use super::{LICENCE, TopologyBuilder};
 use crate::checkers::Feature;
@@ -214,10 +214,9 @@ pub(super) fn draw_template(
         excluded: Vec::from_iter((context.excludable.clone()).filter(|_| submit_number % 7 == 3)),
         // Only Muster sets `time_need`, when a worker's batch job ends. Users never do.
         time_need: None,
-        // Send arbitrary values for `submitter` and `body_needs`, which the master must overwrite.
+        // Send an arbitrary `submitter`, which the master must overwrite.
         submitter: rng.permille(100).then(|| "somebody".to_owned()),
         direct_dir: None,
-        body_needs: *rng.pick(&[Capabilities::NONE, Capabilities::SOFTWARE]),
         batch_job: is_sbatch.then(|| "{}".to_owned()),
         output_dir: draw_output_dir(rng),
         submit: rng.permille(700).then(|| SubmitKey(u128::from(submit_number).to_le_bytes())),

@@ -88,11 +88,7 @@ impl Planner<'_> {
             || holder == Some(site) && end.0 < 2 * site_plan.offer.span.0;
         let is_elsewhere =
             leases.tasks.holder_of(task).is_some_and(|child| child != site_plan.child);
-        if !site_plan.takes_successors
-            || !is_in_time
-            || is_elsewhere
-            || leases.is_withheld(state, task)
-        {
+        if !is_in_time || is_elsewhere || leases.is_withheld(state, task) {
             return None;
         }
         let template = self.queues.variants.for_first_attempt(state.open.get(&task)?.template);
