@@ -15,8 +15,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD_NO_PAD;
+use data_encoding::BASE64_NOPAD;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
@@ -153,7 +152,7 @@ async fn render_resource(
 }
 
 fn decode_filter(encoded: &str) -> Result<Expression, String> {
-    let bytes = STANDARD_NO_PAD.decode(encoded.trim_end_matches('='));
+    let bytes = BASE64_NOPAD.decode(encoded.trim_end_matches('=').as_bytes());
     let text = bytes.ok().and_then(|bytes| String::from_utf8(bytes).ok());
     let text = text.ok_or_else(|| "the filter is not base64-encoded text".to_owned())?;
     Expression::parse(&text)

@@ -13,8 +13,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::atomic::AtomicBool;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use data_encoding::BASE64URL_NOPAD;
 use muster_proto::Digest;
 use muster_proto::task::FileRef;
 use muster_proto::wire::{DataUnavailable, StorageKind};
@@ -135,7 +134,7 @@ impl Backend for Remote {
             let json = entry
                 .metadata
                 .get(MARK_KEY)
-                .and_then(|encoded| URL_SAFE_NO_PAD.decode(encoded).ok());
+                .and_then(|encoded| BASE64URL_NOPAD.decode(encoded.as_bytes()).ok());
             let mark = json.and_then(|json| serde_json::from_slice::<Mark>(&json).ok());
             ExistingFile {
                 bytes: entry.size,
@@ -183,7 +182,7 @@ impl Backend for Remote {
     }
 
     fn write(&self, path: &Path, new: &NewFile<'_>, abort: &AtomicBool) -> io::Result<()> {
-        let mark = URL_SAFE_NO_PAD.encode(serde_json::to_vec(new.mark)?);
+        let mark = BASE64URL_NOPAD.encode(&serde_json::to_vec(new.mark)?);
         let mut command = rclone();
         command
             .args(["copyto", "--error-on-no-transfer", "--metadata"])
