@@ -11,7 +11,7 @@ mod destination;
 mod direct_files;
 mod exported;
 mod lease_ahead;
-mod overlay;
+mod merge;
 mod private_variables;
 mod progress;
 pub mod variables;
@@ -27,7 +27,7 @@ pub use destination::{DataPlace, SiteDestination};
 pub use direct_files::{DirectInput, direct_output_path};
 pub use exported::ExportedVariables;
 pub use lease_ahead::{Basis, LeaseAhead};
-pub use overlay::Overlay;
+pub use merge::Merge;
 pub use progress::{Checkpoint, MadeInput, TaskProgress};
 
 use crate::allocation::AllocationMode;
@@ -345,7 +345,7 @@ pub enum DependencyKind {
         name: RelPath,
     },
     /// All succeed, and the files that the last predecessor has written are overlaid on the inputs.
-    Overlay(Box<Overlay>),
+    Merge(Box<Merge>),
 }
 
 impl DependencyKind {
@@ -366,7 +366,7 @@ impl Dependency {
             DependencyKind::Output(output) | DependencyKind::RenamedOutput { output, .. } => {
                 Some(output)
             }
-            DependencyKind::Overlay(overlay) => Some(&overlay.output),
+            DependencyKind::Merge(merge) => Some(&merge.output),
             DependencyKind::Succeeded | DependencyKind::Failed | DependencyKind::Ended => None,
         }
     }
@@ -375,7 +375,7 @@ impl Dependency {
     pub fn input_name(&self) -> Option<&RelPath> {
         match &self.kind {
             DependencyKind::Output(name) | DependencyKind::RenamedOutput { name, .. } => Some(name),
-            DependencyKind::Overlay(overlay) => Some(&overlay.staging),
+            DependencyKind::Merge(merge) => Some(&merge.staging),
             DependencyKind::Succeeded | DependencyKind::Failed | DependencyKind::Ended => None,
         }
     }
@@ -384,16 +384,16 @@ impl Dependency {
     pub fn weight(&self) -> usize {
         let names = self.output().into_iter().chain(self.input_name());
         names.map(|name| name.as_str().len()).sum::<usize>()
-            + self.overlay().map_or(0, Overlay::weight)
+            + self.merge().map_or(0, Merge::weight)
             + 64
     }
 
-    /// Returns the overlay, if this dependency is one.
-    pub fn overlay(&self) -> Option<&Overlay> {
-        let DependencyKind::Overlay(overlay) = &self.kind else {
+    /// Returns the merge, if this dependency is one.
+    pub fn merge(&self) -> Option<&Merge> {
+        let DependencyKind::Merge(merge) = &self.kind else {
             return None;
         };
-        Some(overlay)
+        Some(merge)
     }
 }
 

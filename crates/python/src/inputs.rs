@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use muster_plan::command_files::{LocalEntries, LocalEntry};
 use muster_plan::library::{InputSource, NewInput, parse_name};
-use muster_proto::task::{Dependency, DependencyKind, InputKind, Overlay};
+use muster_proto::task::{Dependency, DependencyKind, InputKind, Merge};
 use muster_proto::{TaskId, os_text};
 use pyo3::prelude::*;
 
@@ -61,8 +61,8 @@ pub fn parse_input((source, name, kind): Input) -> PyResult<NewInput> {
 ///
 /// `number` identifies the predecessor, by the master's task id if `is_id` is set and otherwise by
 /// its number in this queue. `option` is the kind, such as `after`. For `input_from`, the
-/// predecessor's file `output` becomes the input `name`. For `overlay`, all its outputs go to the
-/// directory `name`, with the [`Overlay::step`] `step`.
+/// predecessor's file `output` becomes the input `name`. For `merge`, all its outputs go to the
+/// directory `name`, with the [`Merge::step`] `step`.
 pub type Awaited = (u64, bool, String, (String, String), u32);
 
 /// Converts a Python dependency tuple to the queue's type.
@@ -80,8 +80,8 @@ pub fn parse_dependency(
             parse_name(&output).map_err(to_python)?,
             parse_name(&name).map_err(to_python)?,
         ),
-        "overlay" => DependencyKind::Overlay(Box::new(
-            Overlay::of_all_outputs(TaskId(number), &name, step).ok_or_else(|| {
+        "merge" => DependencyKind::Merge(Box::new(
+            Merge::of_all_outputs(TaskId(number), &name, step).ok_or_else(|| {
                 value_error(format!("{name:?} cannot be a directory in a sandbox"))
             })?,
         )),

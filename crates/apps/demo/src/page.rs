@@ -99,7 +99,7 @@ fn acceptance_chart(exchange: &Exchange) -> Markup {
             temperatures. It must be neither 0 nor 1."
             .to_owned(),
         x_title: "accepted share".to_owned(),
-        segments: vec!["accepted".to_owned()],
+        sections: vec!["accepted".to_owned()],
         rows: bars.collect(),
     };
     figure.draw("acceptance").html()

@@ -299,7 +299,7 @@ impl DurableState {
             DependencyKind::Succeeded
             | DependencyKind::Output(_)
             | DependencyKind::RenamedOutput { .. }
-            | DependencyKind::Overlay(_) => {
+            | DependencyKind::Merge(_) => {
                 let parts = existing_ranges.flat_map(|range| self.unsuccessful.parts_of(range));
                 let originals = parts.flat_map(|(range, _)| tasks_of(range));
                 // Skip tasks that were retried, because only the retry's outcome matters.

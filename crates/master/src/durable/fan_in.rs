@@ -149,7 +149,7 @@ mod tests {
             for _ in 0..80 {
                 let number = rng.below(50);
                 let input = MadeInput {
-                    overlay: None,
+                    merge: None,
                     producer: TaskId(number),
                     output: name(number),
                     name: name(number),

@@ -164,7 +164,7 @@ pub(crate) fn check_read_access(
         let reads_output = match dependency.kind {
             DependencyKind::Output(_)
             | DependencyKind::RenamedOutput { .. }
-            | DependencyKind::Overlay(_) => true,
+            | DependencyKind::Merge(_) => true,
             DependencyKind::Succeeded | DependencyKind::Failed | DependencyKind::Ended => false,
         };
         if reads_output && state.submitters.of(dependency.last) != person.name.as_deref() {

@@ -300,7 +300,7 @@ fn input(name: &str) -> InputFile {
 
 fn received() -> MasterEvent {
     let made = MadeInput {
-        overlay: None,
+        merge: None,
         producer: TaskId(2),
         output: input("r").name,
         name: input("r1").name,

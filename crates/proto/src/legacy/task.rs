@@ -269,7 +269,7 @@ fn dependency_to_input(index: usize, dependency: &model::Dependency) -> InputFil
         model::DependencyKind::Ended => DependencyKind::Ended,
         model::DependencyKind::Output(_)
         | model::DependencyKind::RenamedOutput { .. }
-        | model::DependencyKind::Overlay(_) => DependencyKind::Output,
+        | model::DependencyKind::Merge(_) => DependencyKind::Output,
     };
     let placeholder_name =
         || RelPath::new(&format!(".after-{index}")).expect("the placeholder name is a valid path");

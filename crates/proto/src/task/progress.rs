@@ -6,7 +6,7 @@
 //! saves its state. This is a *periodic stop*. The next attempt continues from the `Checkpoint`.
 
 use super::{
-    Dependency, DependencyKind, InputFile, InputKind, LeaseAhead, OutputLocation, Overlay,
+    Dependency, DependencyKind, InputFile, InputKind, LeaseAhead, Merge, OutputLocation,
     files_weight,
 };
 use crate::outcome::{Failure, ReturnedFile, RunResult};
@@ -74,12 +74,12 @@ pub struct MadeInput {
     pub pack: Option<InputFile>,
     /// Set if the files are merged into another input directory. `name` is then only a temporary
     /// directory that receives them first.
-    pub overlay: Option<Box<Overlay>>,
+    pub merge: Option<Box<Merge>>,
 }
 
 tagged_fields!(MadeInput {
     fixed: [producer, output, name, files, pack],
-    required: [overlay],
+    required: [merge],
     ignorable: [],
 });
 
@@ -153,8 +153,8 @@ impl MadeInput {
         outputs: &[ReturnedFile],
         dependency: &Dependency,
     ) -> Result<Vec<MadeInput>, Failure> {
-        if let Some(overlay) = dependency.overlay() {
-            return overlay.to_inputs(producer, outputs);
+        if let Some(merge) = dependency.merge() {
+            return merge.to_inputs(producer, outputs);
         }
         let Some((output, name)) = dependency.output().zip(dependency.input_name()) else {
             return Ok(Vec::new());
@@ -188,7 +188,7 @@ impl MadeInput {
             name: name.clone(),
             files,
             pack: archive.map(ReturnedFile::to_input),
-            overlay: None,
+            merge: None,
         };
         let other_archives = archives.map(|archive| make_input(Vec::new(), Some(archive)));
         Ok(other_archives.chain([make_input(files, archive)]).collect())
@@ -204,8 +204,8 @@ impl MadeInput {
         Dependency {
             first: self.producer,
             last: self.producer,
-            kind: match &self.overlay {
-                Some(overlay) => DependencyKind::Overlay(overlay.clone()),
+            kind: match &self.merge {
+                Some(merge) => DependencyKind::Merge(merge.clone()),
                 None => DependencyKind::of_output(self.output.clone(), self.name.clone()),
             },
         }
@@ -216,7 +216,7 @@ impl MadeInput {
         files_weight(self.all_files(), &[])
             + self.output.as_str().len()
             + self.name.as_str().len()
-            + self.overlay.as_deref().map_or(0, Overlay::weight)
+            + self.merge.as_deref().map_or(0, Merge::weight)
             + 32
     }
 }

@@ -310,7 +310,7 @@ impl Draw {
             }),
             met: self.list_of(20, Self::dependency),
             made_inputs: self.list_of(4, |draw| MadeInput {
-                overlay: None,
+                merge: None,
                 producer: draw.task(),
                 output: draw.path(),
                 name: draw.path(),

@@ -104,7 +104,7 @@ fn amendment() -> Submit {
 
 fn assignment() -> Assign {
     let predecessor_output = MadeInput {
-        overlay: None,
+        merge: None,
         producer: TaskId(7),
         output: path("r"),
         name: path("r1"),

@@ -178,7 +178,7 @@ def overlaid(producers: Iterable[Task], awaited: list[Awaited]) -> list[tuple[st
     for task in producers:
         directory = os.path.relpath(task.output_dir or ".")
         if task.result is None and directory.split("/")[0] != "..":
-            awaited.append(dependency(task, "overlay", ("", "" if directory == "." else directory)))
+            awaited.append(dependency(task, "merge", ("", "" if directory == "." else directory)))
         for path in task.result.outputs.values() if task.result is not None else ():
             name = os.path.relpath(path)
             if not name.startswith("../"):

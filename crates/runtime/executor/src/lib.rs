@@ -76,7 +76,7 @@ mod outside_writes;
 mod pack;
 mod pipelines;
 mod place_inputs;
-mod place_overlays;
+mod place_merges;
 mod process_starter;
 mod process_tree;
 mod result_log;

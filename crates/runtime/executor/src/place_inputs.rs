@@ -28,7 +28,7 @@ use super::change_watch::CPU_COUNT;
 use super::input_tree::LINKED_BYTES_MIN;
 use super::layer::Mounts;
 use super::message::{ExecutionSpec, ExitReason};
-use super::place_overlays::{StagedOverlay, place_overlays};
+use super::place_merges::{StagedMerge, place_merges};
 use super::reused_entries::Origin;
 use super::reused_inputs::{Placement, SandboxLayout, sandbox_failure};
 use super::sandbox::{Sandbox, free_bytes};
@@ -144,7 +144,7 @@ impl Sandbox {
                 || trees.iter().all(|tree| *tree.name != *input.name.as_bytes())
         });
         // These files are moved to their final paths, so they cannot stay for the next task.
-        let merged = execution.made_inputs.iter().filter(|made| made.overlay.is_some());
+        let merged = execution.made_inputs.iter().filter(|made| made.merge.is_some());
         let merged =
             BTreeSet::from_iter(merged.flat_map(|made| &made.files).map(|file| &file.name));
         let (reused, others): (Vec<&InputFile>, Vec<&InputFile>) =
@@ -271,7 +271,7 @@ impl Sandbox {
     /// Finishes placing the inputs that other tasks have made. A task returns its small outputs in
     /// one archive, which is unpacked here. Its other outputs were placed as ordinary inputs.
     ///
-    /// An input with an `overlay` (unrelated to overlay mounts) is unpacked into a staging
+    /// An input with a `merge` is unpacked into a staging
     /// directory, and then moved over the sandbox's other files.
     fn place_made_inputs(
         &self,
@@ -279,29 +279,25 @@ impl Sandbox {
         execution: &ExecutionSpec,
     ) -> Result<Vec<Unpacked>, ExitReason> {
         let mut placed = Vec::new();
-        let mut overlays = Vec::new();
+        let mut merges = Vec::new();
         for made in &execution.made_inputs {
             let mut unpacked = self.unpack_made_input(store, execution, made)?.unwrap_or_default();
-            if let Some(overlay) = &made.overlay {
+            if let Some(merge) = &made.merge {
                 unpacked.names.extend(made.files.iter().map(|file| file.name.clone()));
-                overlays.push(StagedOverlay {
-                    overlay,
-                    producer: made.producer,
-                    names: unpacked.names,
-                });
+                merges.push(StagedMerge { merge, producer: made.producer, names: unpacked.names });
             } else {
                 placed.push(unpacked);
             }
         }
-        for made in execution.made_inputs.iter().filter(|made| made.overlay.is_none()) {
+        for made in execution.made_inputs.iter().filter(|made| made.merge.is_none()) {
             // Check that the input exists, following symbolic links, because a link may point to an
             // output that this execution does not receive.
             rustix::fs::statat(&self.work_dir, &*made.name.as_bytes(), AtFlags::empty())
                 .map_err(|_| ExitReason::InputMissing(made.name.clone()))?;
         }
-        if let Some(first) = overlays.first() {
-            let names = place_overlays(self.work_dir.as_fd(), &overlays, directory_mode(execution))
-                .map_err(|error| staging_failure(&first.overlay.target, &error))?;
+        if let Some(first) = merges.first() {
+            let names = place_merges(self.work_dir.as_fd(), &merges, directory_mode(execution))
+                .map_err(|error| staging_failure(&first.merge.target, &error))?;
             placed.push(Unpacked { names, ..Unpacked::default() });
         }
         Ok(placed)
@@ -318,8 +314,8 @@ impl Sandbox {
             return Ok(None);
         };
         let select = |name: RelPath| {
-            let moved = match &made.overlay {
-                Some(overlay) => overlay.staged_name(&name),
+            let moved = match &made.merge {
+                Some(merge) => merge.staged_name(&name),
                 None => name.moved(&made.output, &made.name),
             };
             moved.filter(|name| name.levels_up() == 0)

@@ -33,6 +33,7 @@ use muster_proto::Digest;
 use rustix::fs::OFlags;
 
 mod availability;
+mod ballast;
 mod checkout;
 mod directory;
 mod durable;
@@ -46,7 +47,6 @@ mod parallel_hash;
 mod partial;
 mod proof;
 mod redo_log;
-mod reserve;
 mod seal;
 mod segment_format;
 mod segments;
@@ -107,7 +107,7 @@ pub struct ContentStore {
     /// The digests for which an [`Upload`] is open.
     uploads: Mutex<BTreeSet<Digest>>,
     /// Whether a placeholder file currently reserves disk space for the journal.
-    has_journal_reserve: Mutex<bool>,
+    has_journal_ballast: Mutex<bool>,
     /// When the disk was last found full.
     full_disk: FullDiskTime,
     corrupt_found: AtomicU64,
@@ -164,7 +164,7 @@ impl ContentStore {
             separate_files: Mutex::default(),
             slot_files: Mutex::default(),
             uploads: Mutex::default(),
-            has_journal_reserve: Mutex::new(false),
+            has_journal_ballast: Mutex::new(false),
             full_disk: FullDiskTime::open(measured_dir)?,
             corrupt_found: AtomicU64::new(0),
             reserved_bytes: Arc::default(),

@@ -17,7 +17,7 @@ use muster_proto::machine::{FetchResult, Urgency};
 use muster_proto::task::FileRef;
 use muster_proto::{Digest, LinkId};
 
-use crate::{PACK_BYTES, PACK_FILES, SEGMENT_BYTES, SMALL_BYTES};
+use crate::{PACK_BYTES, PACK_FILES, SMALL_BYTES, STRIPE_BYTES};
 
 /// The fetches that a master, foreman or worker state machine has requested. The queue performs no
 /// IO.
@@ -297,7 +297,7 @@ impl SizeClass {
     fn take_batch(&mut self) -> Option<(Vec<FileRef>, Urgency)> {
         let urgency = self.next_urgency()?;
         let competing = self.stream_urgencies.iter().filter(|other| **other >= urgency);
-        let streams_max = ((self.window_bytes / SEGMENT_BYTES) as usize)
+        let streams_max = ((self.window_bytes / STRIPE_BYTES) as usize)
             .clamp(DEFAULT_STREAMS_MAX, LARGE_WINDOW_STREAMS_MAX);
         if competing.count() >= streams_max
             || self.stream_urgencies.len() >= streams_max + URGENT_STREAMS_MAX

@@ -20,12 +20,12 @@
 //!
 //! - A *pack* is a batch of small files that are sent, read or written together.
 //! - A large file is divided into 16 KiB blocks called *groups*. A *part* is a range of groups, and
-//!   a *segment* is the set of groups that one stream fetches. *Proofs* are the hashes that verify
+//!   a *stripe* is the set of groups that one stream fetches. *Proofs* are the hashes that verify
 //!   groups.
 //!
 //! # Where to change what
 //!
-//! - Downloads: `fetch.rs`, and for large files `parts.rs` and `parts/segments.rs`.
+//! - Downloads: `fetch.rs`, and for large files `parts.rs` and `parts/stripes.rs`.
 //! - The number of connections: `parallel.rs`.
 //! - Small files that are sent along with the control message that names them: `push.rs`.
 
@@ -208,6 +208,6 @@ pub const PACK_FILES: usize = 256;
 pub const CHUNK_BYTES: usize = 256 << 10;
 /// The size of one request for part of a large file. It is just under 2 MiB, so that the data and
 /// the hashes that verify it fit into a stream's flow-control window.
-pub const SEGMENT_BYTES: u64 = 2_016 << 10;
+pub const STRIPE_BYTES: u64 = 2_016 << 10;
 /// How long a transfer may go without progress. Its total duration is not limited.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);

@@ -3,7 +3,7 @@
 //!
 //! A QUIC connection can use only one core, and the primary connection also shares its thread with
 //! the event loop. The dialling side therefore measures the rate during transfers, and opens more
-//! connections as needed. They carry segments of large files in both directions, and are closed
+//! connections as needed. They carry stripes of large files in both directions, and are closed
 //! when idle. A slow link keeps a single connection, so that it does not take more than its fair
 //! share of a bottleneck.
 

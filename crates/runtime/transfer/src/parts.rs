@@ -4,7 +4,7 @@
 //! the store. An interrupted transfer therefore resumes with the missing parts, and parts can be
 //! served to other peers before the rest has arrived.
 
-mod segments;
+mod stripes;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -198,7 +198,7 @@ pub(super) async fn fetch_missing(
     store: &StoreHandle,
     incoming: &Arc<IncomingParts>,
 ) -> Result<FetchResult, ReceiveError> {
-    if segments::fetch_all(link, store, incoming).await? == FetchResult::Absent {
+    if stripes::fetch_all(link, store, incoming).await? == FetchResult::Absent {
         return Ok(FetchResult::Absent);
     }
     // A peer other than a master deletes its copy once the file is acknowledged, so our copy must

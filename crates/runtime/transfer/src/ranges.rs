@@ -15,7 +15,7 @@ use quinn::{RecvStream, SendStream};
 use tokio::time::timeout;
 
 use crate::stream::{self, TransferError};
-use crate::{CHUNK_BYTES, PACK_BYTES, SEGMENT_BYTES, STALL_TIMEOUT};
+use crate::{CHUNK_BYTES, PACK_BYTES, STALL_TIMEOUT, STRIPE_BYTES};
 
 /// Returns whether a file of this length is transferred in ranges. For a nearby peer, a single
 /// stream is just as fast.
@@ -93,7 +93,7 @@ impl RangeReader {
             let (mut sending, stream) = opened.map_err(|_| TransferError::ConnectionLost)?;
             let digest = self.file.digest;
             let offset = self.offset;
-            let bytes_left = (self.file.bytes - offset).min(SEGMENT_BYTES);
+            let bytes_left = (self.file.bytes - offset).min(STRIPE_BYTES);
             let credit = self.link.window().reserve_receive(bytes_left);
             sending.set_priority(stream::REQUEST_PRIORITY).ok();
             stream::write(
@@ -144,6 +144,6 @@ pub(crate) async fn begin_range(
     file_bytes: u64,
     offset: u64,
 ) -> Result<(), TransferError> {
-    sending.set_priority(-i32::try_from(offset / SEGMENT_BYTES).unwrap_or(i32::MAX)).ok();
+    sending.set_priority(-i32::try_from(offset / STRIPE_BYTES).unwrap_or(i32::MAX)).ok();
     stream::write(sending, &file_bytes.to_le_bytes()).await
 }

@@ -9,7 +9,7 @@
 //! parent and child use a *control* connection for protocol messages (frames), and a separate
 //! *bulk* connection for files, so that a broken transfer does not affect frames.
 //!
-//! Where UDP is blocked, packets are tunnelled through TCP. Large files may use a [`TcpTransfer`]
+//! Where UDP is blocked, packets are carried through TCP. Large files may use a [`TcpTransfer`]
 //! beside the bulk connection.
 //!
 //! This module does not look at frames. The code that uses a [`Link`] checks them, their versions
@@ -26,7 +26,7 @@ use rustls::pki_types::CertificateDer;
 
 use crate::identity::{CertificateError, TrustedKeys, keys_of, peer_of_chain};
 
-mod accept_tunnels;
+mod accept_tcp;
 mod arrivals;
 pub(crate) mod certificate_requests;
 mod certificate_service;
@@ -37,13 +37,13 @@ mod listen;
 mod proxy;
 mod rate_limiter;
 mod stateless_reset;
+mod tcp_fallback;
 mod tcp_streams;
 mod timers;
 pub mod tls;
 mod transfer_threads;
 pub mod trust_exchange;
 mod tuning;
-mod tunnel;
 mod unanswered_tries;
 mod window;
 

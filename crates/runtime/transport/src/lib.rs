@@ -25,7 +25,7 @@
 //! - Connection timeouts: `endpoint/tuning.rs`.
 //! - Windows and congestion control: `endpoint/window.rs` and `endpoint/congestion/rate_model.rs`.
 //!   See `docs/decisions/0021-fast-links.md`.
-//! - The fallback to TCP where UDP is blocked: `endpoint/dial.rs` and `endpoint/tunnel.rs`.
+//! - The fallback to TCP where UDP is blocked: `endpoint/dial.rs` and `endpoint/tcp_fallback.rs`.
 
 pub mod backoff;
 pub mod catalog;

@@ -24,7 +24,7 @@ mod saved_files;
 mod seen_directory;
 mod site_inputs;
 mod spec;
-mod step_overlays;
+mod step_merges;
 mod task_identities;
 mod task_versions;
 
@@ -123,7 +123,7 @@ pub struct Ensemble {
     /// The input files that come from predecessors.
     passed_files: passed_files::PassedFiles,
     /// The tasks of earlier runs on which these tasks depend, directly or indirectly.
-    steps: step_overlays::StepGraph,
+    steps: step_merges::StepGraph,
     /// Predecessors that need not succeed, for example because a rerun has replaced them.
     skipped_predecessors: TaskSet,
     /// Set if the ensemble comes from Python's `map` instead of a command line.
@@ -211,7 +211,7 @@ impl Ensemble {
             command_pattern: command.pattern,
             dependencies: Vec::new(),
             passed_files: passed_files::PassedFiles::default(),
-            steps: step_overlays::StepGraph::default(),
+            steps: step_merges::StepGraph::default(),
             skipped_predecessors: TaskSet::default(),
             deliveries: None,
             map: spec.map.clone(),

@@ -363,9 +363,9 @@ fn commit(
         batch.records().for_each(|record| backend.append(record));
     }
     disks.journal.watch(|| backend.commit()).or_else(|message| {
-        // If the disk is full, release the space that the store keeps in reserve, and retry.
+        // If the disk is full, release the space of the store's ballast, and retry.
         let has_freed_space =
-            store.is_some_and(|store| store.record_if_disk_full() && store.release_reserve());
+            store.is_some_and(|store| store.record_if_disk_full() && store.release_ballast());
         if has_freed_space { backend.commit() } else { Err(message) }
     })
 }

@@ -280,7 +280,7 @@ async fn relay(
     client.set_nodelay(true)?;
     client.peek(&mut hello).await?;
     // Apply the rule only to file streams, which the TLS hello names in plain text. Connections
-    // that tunnel QUIC pass unchanged.
+    // that carry QUIC pass unchanged.
     if !String::from_utf8_lossy(&hello).contains("muster-stream") {
         return tokio::io::copy_bidirectional(&mut client, &mut server).await.map(drop);
     }

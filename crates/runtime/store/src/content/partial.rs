@@ -231,7 +231,7 @@ impl ContentStore {
     /// error.
     pub fn open_partial(&self, tree: HashTree) -> Result<Partial, ContentError> {
         // First set aside the disk space that is kept for the journal.
-        self.restore_reserve()?;
+        self.restore_ballast()?;
         let dir = self.directory.open_or_create(&self.partial_dir())?;
         let [name, pairs_name] = partial_names(tree.digest);
         let contents = dir.open_private(&name)?;

@@ -167,8 +167,8 @@ impl ContentStore {
         match segments.compact(segment_number, need).map_err(ContentError::from) {
             Err(error @ ContentError::Full(_)) => {
                 self.note_error(&error);
-                // Retry with the disk space that the store keeps in reserve.
-                self.without_reserve(|| segments.compact(segment_number, CompactionNeed::Urgent))?;
+                // Retry with the disk space of the store's ballast.
+                self.without_ballast(|| segments.compact(segment_number, CompactionNeed::Urgent))?;
             }
             result => result?,
         }
@@ -184,7 +184,7 @@ impl ContentStore {
         if let Some(segments) = &self.segments
             && !files.is_empty()
         {
-            self.restore_reserve()?;
+            self.restore_ballast()?;
             segments.append(files)?;
             let expected = &mut lock(&self.separate_files).expected;
             for (digest, _) in files {

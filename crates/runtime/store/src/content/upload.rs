@@ -45,7 +45,7 @@ impl Upload {
         }
         let guard = UploadGuard { store, expected };
         // Reserve disk space for the journal first, in case this upload fills the disk.
-        guard.store.restore_reserve()?;
+        guard.store.restore_ballast()?;
         let file = guard
             .store
             .directory

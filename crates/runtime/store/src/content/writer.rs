@@ -54,9 +54,9 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
     /// # Errors
     /// Fails if the file cannot be created.
     pub fn new(store: S, bytes_max: u64) -> Result<Self, ContentError> {
-        // The store reserves some disk space for the daemon's journal. Restore that reserve first,
+        // The store reserves some disk space for the daemon's journal. Restore that ballast first,
         // so that the new file cannot use up the space.
-        store.restore_reserve()?;
+        store.restore_ballast()?;
         let destination = if store.belongs_in_segment(bytes_max) {
             Destination::Segment(Vec::new())
         } else {

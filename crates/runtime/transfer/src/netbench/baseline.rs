@@ -11,12 +11,12 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, ServerConnection, Stream};
 
 use super::{BenchError, Measurement, NetworkConditions, Stopwatch, issue, measure_between};
-use crate::SEGMENT_BYTES;
+use crate::STRIPE_BYTES;
 use muster_host::tasks::Tasks;
 use muster_transport::endpoint::{CloseReason, Link, LinkKind, tls};
 use muster_transport::identity::{Authority, SERVER_NAME};
 
-/// Sends `bytes` from memory to memory over one QUIC connection, split into segments like a large
+/// Sends `bytes` from memory to memory over one QUIC connection, split into stripes like a large
 /// file.
 ///
 /// # Errors
@@ -25,15 +25,15 @@ pub fn measure_quic(
     conditions: Option<NetworkConditions>,
     bytes: u64,
 ) -> Result<Measurement, BenchError> {
-    let segments = bytes.div_ceil(SEGMENT_BYTES).max(1);
-    let segment_bytes = bytes / segments;
+    let stripes = bytes.div_ceil(STRIPE_BYTES).max(1);
+    let stripe_bytes = bytes / stripes;
     let serve_link = move |link: Link| async move {
         let mut streams = Tasks::new();
         while let Ok((mut sending, _)) = link.accept().await {
-            let credit = link.window().reserve_send(segment_bytes);
+            let credit = link.window().reserve_send(stripe_bytes);
             streams.spawn("bare stream", async move {
                 let chunk = vec![7; CHUNK_BYTES];
-                let mut bytes_left = segment_bytes;
+                let mut bytes_left = stripe_bytes;
                 while bytes_left > 0 {
                     let length = bytes_left.min(chunk.len() as u64) as usize;
                     if sending.write_all(&chunk[..length]).await.is_err() {
@@ -48,24 +48,23 @@ pub fn measure_quic(
         }
     };
     measure_between(conditions, bytes, serve_link, async |link, _| {
-        let (sender, mut finished_segments) = tokio::sync::mpsc::channel(1);
+        let (sender, mut finished_stripes) = tokio::sync::mpsc::channel(1);
         let mut streams = Tasks::new();
         let mut requested = 0;
-        for received in 0..segments {
-            // Keep at least one segment in flight, and more while the window has space.
-            while requested < segments && (requested == received || link.window().free_bytes() > 0)
-            {
-                let credit = link.window().reserve_receive(segment_bytes);
+        for received in 0..stripes {
+            // Keep at least one stripe in flight, and more while the window has space.
+            while requested < stripes && (requested == received || link.window().free_bytes() > 0) {
+                let credit = link.window().reserve_receive(stripe_bytes);
                 let link = link.clone();
                 let sender = sender.clone();
                 requested += 1;
                 streams.spawn("bare stream", async move {
-                    let bytes = receive_segment(&link).await;
+                    let bytes = receive_stripe(&link).await;
                     drop(credit);
                     sender.send(bytes).await.ok();
                 });
             }
-            if finished_segments.recv().await.transpose()? != Some(segment_bytes) {
+            if finished_stripes.recv().await.transpose()? != Some(stripe_bytes) {
                 return Err(CloseReason::TimedOut.into());
             }
         }
@@ -73,7 +72,7 @@ pub fn measure_quic(
     })
 }
 
-async fn receive_segment(link: &Link) -> Result<u64, BenchError> {
+async fn receive_stripe(link: &Link) -> Result<u64, BenchError> {
     let (mut sending, mut receiving) = link.open().await?;
     // Send one byte, because a QUIC peer does not see a new stream until data is written to it.
     sending.write_all(b"?").await.map_err(io::Error::from)?;

@@ -1,6 +1,6 @@
-//! Opens outgoing QUIC connections over UDP, falling back to a TCP tunnel if UDP gets no answer.
+//! Opens outgoing QUIC connections over UDP, falling back to TCP if UDP gets no answer.
 //!
-//! UDP gets a head start, and then the two race. The TCP tunnel carries the QUIC packets inside a
+//! UDP gets a head start, and then the two race. The TCP fallback carries the QUIC packets inside a
 //! TLS stream. An address behind an SSH port forward (`route::is_tunnelled`) is dialled only by
 //! TCP.
 
@@ -26,7 +26,7 @@ use super::tuning::{self, HANDSHAKE_TIMEOUT, Profile, Route};
 use super::unanswered_tries::{
     DialOutcome, KNOWN_TCP_DELAY, TCP_DELAY, UDP_PROBE_TIME, dial_history,
 };
-use super::{EndpointError, LinkKind, PeerPolicy, PeerRejection, log_refusal, tls, tunnel};
+use super::{EndpointError, LinkKind, PeerPolicy, PeerRejection, log_refusal, tcp_fallback, tls};
 use crate::certificates::renew;
 use crate::identity::{Credentials, SERVER_NAME};
 use crate::route;
@@ -169,19 +169,19 @@ pub(super) async fn dial_once(
         }
         let proxy = ssh_tunnel.or_else(|| Proxy::for_peer(address));
         let started_at = Instant::now();
-        let tunnel = target.open_tunnel(proxy, timeouts.answer).await?;
+        let fallback = target.open_fallback(proxy, timeouts.answer).await?;
         // TCP works, so the peer is up. Probe UDP again, because the peer may have started only
         // after the first UDP packets were sent.
         let probe = timeout(
             UDP_PROBE_TIME + started_at.elapsed(),
             Box::pin(answers_by_udp(address, credentials)),
         );
-        // If UDP works, abandon the tunnel by reporting that TCP got no answer. A delay of
+        // If UDP works, abandon the fallback by reporting that TCP got no answer. A delay of
         // `KNOWN_TCP_DELAY` means that the peer is known to need TCP, so the probe is skipped.
         if tcp_delay != Some(KNOWN_TCP_DELAY) && probe.await == Ok(true) {
             return Err(DialError::NoAnswer { address });
         }
-        target.connect(&tunnel, Carrier::Tcp, HANDSHAKE_TIMEOUT).await
+        target.connect(&fallback, Carrier::Tcp, HANDSHAKE_TIMEOUT).await
     };
     tokio::pin!(udp, tcp);
     // Any answer over UDP or TCP is final, even a refusal.
@@ -255,7 +255,7 @@ struct Target<'a> {
 
 impl Target<'_> {
     async fn dial_ssh_tunnel(&self) -> Result<Link, DialError> {
-        let endpoint = self.open_tunnel(None, HANDSHAKE_TIMEOUT).await?;
+        let endpoint = self.open_fallback(None, HANDSHAKE_TIMEOUT).await?;
         self.connect(&endpoint, Carrier::Tcp, HANDSHAKE_TIMEOUT).await
     }
 
@@ -277,7 +277,7 @@ impl Target<'_> {
         self.connect(&endpoint, Carrier::Udp, answer_timeout).await
     }
 
-    async fn open_tunnel(
+    async fn open_fallback(
         &self,
         proxy: Option<Proxy>,
         answer_timeout: Duration,
@@ -285,12 +285,12 @@ impl Target<'_> {
         let address = self.address;
         let no_answer = || DialError::NoAnswer { address };
         let socket = connect_tcp(address, proxy, answer_timeout).await.map_err(|_| no_answer())?;
-        let tls_handshake = tls::connect(self.credentials, self.kind, tunnel::ALPN, socket)?;
+        let tls_handshake = tls::connect(self.credentials, self.kind, tcp_fallback::ALPN, socket)?;
         let tls_handshake = async {
             let mut stream = tls_handshake.await?;
             // The peer sends the version byte once it has accepted this process's certificate.
             let version = stream.read_u8().await?;
-            Ok((version == tunnel::VERSION).then_some(stream))
+            Ok((version == tcp_fallback::VERSION).then_some(stream))
         };
         let stream = match timeout(HANDSHAKE_TIMEOUT, tls_handshake).await {
             Ok(Ok(Some(stream))) => stream,
@@ -298,12 +298,12 @@ impl Target<'_> {
             Ok(Ok(None)) | Err(_) => return Err(no_answer()),
         };
         let endpoint =
-            tunnel::endpoint(stream.into(), address, quinn::EndpointConfig::default(), None)
+            tcp_fallback::endpoint(stream.into(), address, quinn::EndpointConfig::default(), None)
                 .map_err(|source| EndpointError::Socket { address, source })?;
         Ok(endpoint)
     }
 
-    /// Converts an error from a tunnel's TLS handshake to a `DialError`.
+    /// Converts an error from a fallback's TLS handshake to a `DialError`.
     fn to_dial_error(&self, error: &io::Error) -> DialError {
         let address = self.address;
         let inner = error.get_ref().and_then(|error| error.downcast_ref());

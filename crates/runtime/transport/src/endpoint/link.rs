@@ -504,7 +504,7 @@ impl From<ConnectionError> for CloseReason {
                 CloseReason::from_transport_code(close.error_code.into())
             }
             ConnectionError::LocallyClosed => CloseReason::Local,
-            // quinn reports a failed socket, such as a closed tunnel, as an internal error.
+            // quinn reports a failed socket, such as a closed fallback, as an internal error.
             ConnectionError::TransportError(error)
                 if error.code == quinn::TransportErrorCode::INTERNAL_ERROR =>
             {

@@ -1,4 +1,4 @@
-//! Accepts incoming QUIC connections, over UDP and through TCP tunnels, and performs their
+//! Accepts incoming QUIC connections, over UDP and through TCP fallbacks, and performs their
 //! handshakes.
 
 use std::future::ready;
@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
-use super::accept_tunnels::{AcceptTunnels, tcp_listener};
+use super::accept_tcp::{AcceptTcp, tcp_listener};
 use super::arrivals::Arrivals;
 use super::certificate_service::CertificateService;
 use super::link::{Carrier, CloseReason, Link};
@@ -35,8 +35,8 @@ pub struct Listener {
     endpoint: Endpoint,
     address: SocketAddr,
     links: mpsc::Receiver<Link>,
-    /// Tells all tunnels to close.
-    close_tunnels: watch::Sender<Option<CloseCode>>,
+    /// Tells all fallbacks to close.
+    close_fallbacks: watch::Sender<Option<CloseCode>>,
     accept_task: Tasks,
     context: Weak<HandshakeContext>,
 }
@@ -91,12 +91,12 @@ pub fn listen(
     });
     let mut accept_task = Tasks::new();
     accept_task.spawn("listener", accept_all(Arc::clone(&context), endpoint.clone()));
-    let close_tunnels = watch::Sender::new(None);
+    let close_fallbacks = watch::Sender::new(None);
     match tcp_listener(address) {
         Ok(listener) => {
             let context = Arc::clone(&context);
-            let accept_tunnels = AcceptTunnels::new(context, listener, close_tunnels.subscribe())?;
-            accept_task.spawn("TCP listener", accept_tunnels.run());
+            let accept_tcp = AcceptTcp::new(context, listener, close_fallbacks.subscribe())?;
+            accept_task.spawn("TCP listener", accept_tcp.run());
         }
         Err(error) => {
             tracing::info!(%address, %error, "cannot listen on TCP: this process is reachable over UDP only");
@@ -106,7 +106,7 @@ pub fn listen(
         endpoint,
         address,
         links,
-        close_tunnels,
+        close_fallbacks,
         accept_task,
         context: Arc::downgrade(&context),
     })
@@ -129,8 +129,8 @@ impl Listener {
         };
         let listener =
             tcp_listener(address).map_err(|source| EndpointError::Tcp { address, source })?;
-        let accept_tunnels = AcceptTunnels::new(context, listener, self.close_tunnels.subscribe())?;
-        self.accept_task.spawn("TCP listener", accept_tunnels.run());
+        let accept_tcp = AcceptTcp::new(context, listener, self.close_fallbacks.subscribe())?;
+        self.accept_task.spawn("TCP listener", accept_tcp.run());
         Ok(())
     }
 
@@ -152,9 +152,9 @@ impl Listener {
     /// Closes all links accepted here with `code`, and waits until the peers have been told.
     pub async fn close(&self, code: CloseCode) {
         self.endpoint.close(VarInt::from_u32(code as u32), b"");
-        self.close_tunnels.send_replace(Some(code));
+        self.close_fallbacks.send_replace(Some(code));
         self.endpoint.wait_idle().await;
-        self.close_tunnels.closed().await;
+        self.close_fallbacks.closed().await;
     }
 }
 

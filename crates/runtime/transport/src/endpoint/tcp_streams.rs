@@ -44,7 +44,7 @@ pub struct TcpTransfer {
     /// after a revocation.
     connection: Connection,
     path: Arc<TcpPath>,
-    /// Enforces a minimum throughput. `None` if QUIC is itself tunnelled over TCP, because falling
+    /// Enforces a minimum throughput. `None` if QUIC is itself carried over TCP, because falling
     /// back would gain nothing.
     throughput_check: Option<ThroughputCheck>,
     _permit: SemaphorePermit<'static>,
@@ -71,7 +71,7 @@ impl Link {
     /// Returns whether a transfer of `bytes` bytes should try TCP.
     ///
     /// Long or lossy paths use QUIC, whose congestion control does better there. This does not
-    /// apply if the QUIC packets are themselves tunnelled through TCP.
+    /// apply if the QUIC packets are themselves carried through TCP.
     pub fn prefers_tcp(&self, bytes: u64) -> bool {
         let bytes_min = if self.is_distant() { DISTANT_BYTES_MIN } else { NEAR_BYTES_MIN };
         bytes >= bytes_min

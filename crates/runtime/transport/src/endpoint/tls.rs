@@ -23,7 +23,7 @@ use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio_rustls::{Connect, TlsAcceptor, TlsConnector};
 
-use super::{CERTIFICATES_ALPN, EndpointError, LinkKind, tcp_streams, tunnel};
+use super::{CERTIFICATES_ALPN, EndpointError, LinkKind, tcp_fallback, tcp_streams};
 use crate::identity::{Credentials, SERVER_NAME, TrustedKeys, is_applicant};
 
 /// Returns a QUIC server configuration that requires client certificates from the federation's
@@ -84,10 +84,10 @@ pub fn client_config(
 /// enlarged only for file transfers.
 pub(super) type TlsOverTcp = tokio_rustls::TlsStream<BufReader<TcpStream>>;
 
-/// Returns the TLS acceptor for the TCP port, which serves both tunnels and file streams.
+/// Returns the TLS acceptor for the TCP port, which serves both fallbacks and file streams.
 pub(super) fn acceptor(credentials: &Credentials) -> Result<TlsAcceptor, EndpointError> {
     let mut config = server_config(credentials)?;
-    config.alpn_protocols = vec![tunnel::ALPN.to_vec(), tcp_streams::ALPN.to_vec()];
+    config.alpn_protocols = vec![tcp_fallback::ALPN.to_vec(), tcp_streams::ALPN.to_vec()];
     Ok(Arc::new(config).into())
 }
 
@@ -131,7 +131,7 @@ impl ResolvesServerCert for OwnCertificate {
         let certificate = self.0.certificate();
         // An applicant may not know the authority yet, so include the authority's certificate for
         // the protocols that applicants use.
-        let protocols = [CERTIFICATES_ALPN, tunnel::ALPN];
+        let protocols = [CERTIFICATES_ALPN, tcp_fallback::ALPN];
         let needs_authority = { hello.alpn() }
             .is_some_and(|mut offered| offered.any(|protocol| protocols.contains(&protocol)));
         Some(if needs_authority {

@@ -69,7 +69,7 @@ const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 /// behind large files. Each stream costs memory even when unused.
 pub(super) const BULK_STREAMS: u32 = 32;
 /// Largest UDP payload on a network: Ethernet's 1,500 bytes minus the overhead of headers and
-/// tunnelling.
+/// the TCP fallback.
 const GENERAL_MTU_BYTES: u16 = 1_452;
 /// Largest UDP payload on loopback and on networks with jumbo frames. Larger packets are faster,
 /// because the cost is mostly per packet.

@@ -1,4 +1,4 @@
-//! Decides how soon a connection attempt (a dial) falls back from UDP to a TCP tunnel. The delay
+//! Decides how soon a connection attempt (a dial) falls back from UDP to TCP. The delay
 //! depends on how the address answered earlier dials.
 
 use std::collections::BTreeMap;
@@ -10,8 +10,8 @@ use muster_proto::{Peer, Role};
 
 /// The delay before also trying TCP, for an address that has never answered.
 const FIRST_TCP_DELAY: Duration = Duration::from_millis(200);
-/// After a TCP tunnel has opened, UDP is probed once more. The probe times out after
-/// `UDP_PROBE_TIME` plus the time that the tunnel took to open.
+/// After a TCP fallback has opened, UDP is probed once more. The probe times out after
+/// `UDP_PROBE_TIME` plus the time that the fallback took to open.
 pub(super) const UDP_PROBE_TIME: Duration = Duration::from_millis(100);
 /// Number of failed attempts before TCP is tried for an address that has answered over UDP before.
 ///

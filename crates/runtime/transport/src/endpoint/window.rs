@@ -2,7 +2,7 @@
 //! bandwidth and latency of the network path.
 //!
 //! In quinn (the QUIC library), a stream's window has a fixed size, so one stream cannot fill a
-//! fast path with a long round trip. A receiver therefore requests several segments of a file at
+//! fast path with a long round trip. A receiver therefore requests several stripes of a file at
 //! once, each on its own stream, and asks this module how many bytes it may request. A sender
 //! buffers as much as its congestion window needs.
 //!

@@ -30,7 +30,7 @@ use log::Log;
 mod certificates;
 mod hostile;
 mod log;
-mod tunnels;
+mod tcp_fallback;
 
 // Identities.
 

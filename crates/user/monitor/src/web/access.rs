@@ -1,7 +1,7 @@
 //! Access control. A request must carry the token, use this server's own host name, and not be a
 //! cross-site request.
 //!
-//! A browser carries the token as the first segment of each URL's path, and all links are relative.
+//! A browser carries the token as the first component of each URL's path, and all links are relative.
 //! A cookie would not do, because browsers send cookies to every port of a host.
 
 use std::io;
@@ -71,9 +71,10 @@ impl Access {
             return Err(AccessRefusal::Alien);
         }
         let path = uri.path();
-        let segments = path.strip_prefix('/').unwrap_or_default();
-        let (first_segment, rest) = segments.split_at(segments.find('/').unwrap_or(segments.len()));
-        if self.is_token(first_segment) {
+        let components = path.strip_prefix('/').unwrap_or_default();
+        let (first_component, rest) =
+            components.split_at(components.find('/').unwrap_or(components.len()));
+        if self.is_token(first_component) {
             // Relative links keep the token only if a slash follows it.
             return Ok(if rest.is_empty() {
                 Admission::Redirect(format!("{path}/"))
@@ -92,7 +93,7 @@ impl Access {
         }
         let separator = if parameters.is_empty() { "" } else { "?" };
         let query = parameters.join("&");
-        Ok(Admission::Redirect(format!("/{}/{segments}{separator}{query}", self.token)))
+        Ok(Admission::Redirect(format!("/{}/{components}{separator}{query}", self.token)))
     }
 
     /// Whether a `Host` header names this server. Other names are rejected to prevent DNS

@@ -24,7 +24,7 @@ use muster_study::paths::{local_path, normalize, with_directories};
 use muster_study::records::deliveries::Deliveries;
 use muster_study::records::recorded_tasks::{RecordedTasks, TaskInRun};
 
-use super::step_overlays::StepGraph;
+use super::step_merges::StepGraph;
 use super::{Ensemble, EnsembleError};
 use crate::arguments::{CommandWord, Row};
 use crate::command_files::parts_of;

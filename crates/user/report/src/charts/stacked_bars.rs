@@ -1,4 +1,4 @@
-//! A chart of horizontal bars, each made of segments.
+//! A chart of horizontal bars, each made of sections.
 
 use super::axes::Axes;
 use super::figure::{Canvas, Drawing, Figure};
@@ -15,8 +15,8 @@ pub struct StackedBarChart {
     /// A description of the chart in a sentence or two.
     pub description: String,
     pub x_title: String,
-    /// The names of the segments, from left to right. The legend is omitted if there is only one.
-    pub segments: Vec<String>,
+    /// The names of the sections, from left to right. The legend is omitted if there is only one.
+    pub sections: Vec<String>,
     /// The bars, ordered from top to bottom.
     pub rows: Vec<StackedBar>,
 }
@@ -25,7 +25,7 @@ pub struct StackedBarChart {
 pub struct StackedBar {
     /// The label to the left of the bar.
     pub name: String,
-    /// The length of each segment.
+    /// The length of each section.
     pub lengths: Vec<f64>,
     /// The text at the end of the bar.
     pub note: String,
@@ -40,7 +40,7 @@ impl StackedBarChart {
 
     fn draw_on(&self, canvas: &Canvas) -> Drawing {
         let entries: Vec<LegendEntry> = self
-            .segments
+            .sections
             .iter()
             .enumerate()
             .map(|(n, text)| LegendEntry { label: text.clone(), style: SeriesStyle::Area(n) })
@@ -58,7 +58,7 @@ impl StackedBarChart {
             all([draw_bar(canvas, &axes, row, center_y), draw_labels(canvas, &axes, row, center_y)])
         });
         let elements = vec![
-            style::hatch_patterns(&canvas.id, self.segments.len()),
+            style::hatch_patterns(&canvas.id, self.sections.len()),
             legend,
             grid_lines(&axes, &ticks),
             all(rows),
@@ -68,7 +68,7 @@ impl StackedBarChart {
     }
 
     fn values(&self) -> Table {
-        let mut table = Table::new(&self.title, [&self.x_title].into_iter().chain(&self.segments));
+        let mut table = Table::new(&self.title, [&self.x_title].into_iter().chain(&self.sections));
         for row in &self.rows {
             table.push(
                 [row.name.clone()].into_iter().chain(row.lengths.iter().copied().map(number)),
@@ -105,7 +105,7 @@ impl StackedBarChart {
 }
 
 impl StackedBar {
-    /// Returns the length of each segment, with zero for an invalid length.
+    /// Returns the length of each section, with zero for an invalid length.
     fn drawn_lengths(&self) -> impl Iterator<Item = f64> {
         self.lengths.iter().map(|length| if length.is_finite() { length.max(0.0) } else { 0.0 })
     }
@@ -122,12 +122,12 @@ fn grid_lines(axes: &Axes, ticks: &Ticks) -> Markup {
 fn draw_bar(canvas: &Canvas, axes: &Axes, row: &StackedBar, center_y: f64) -> Markup {
     let top = center_y - 0.32 * ROW_PX;
     let bottom = center_y + 0.32 * ROW_PX;
-    let mut segment_start = 0.0;
-    let segments = row.drawn_lengths().enumerate().filter(|(_, length)| *length > 0.0);
-    all(segments.map(|(n, length)| {
-        let left = axes.x_px(segment_start);
-        let right = axes.x_px(segment_start + length);
-        segment_start += length;
+    let mut section_start = 0.0;
+    let sections = row.drawn_lengths().enumerate().filter(|(_, length)| *length > 0.0);
+    all(sections.map(|(n, length)| {
+        let left = axes.x_px(section_start);
+        let right = axes.x_px(section_start + length);
+        section_start += length;
         let corners = [(left, top), (right, top), (right, bottom), (left, bottom)];
         style::hatched_area(&canvas.id, n, style::path(corners) + "Z")
     }))
@@ -174,9 +174,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn segments_follow_each_other_and_long_names_are_cut() {
+    fn sections_follow_each_other_and_long_names_are_cut() {
         let chart = StackedBarChart {
-            segments: vec!["down".to_owned(), "up".to_owned()],
+            sections: vec!["down".to_owned(), "up".to_owned()],
             rows: vec![StackedBar {
                 name: "x".repeat(500),
                 lengths: vec![30.0, 10.0],
@@ -188,7 +188,7 @@ mod tests {
         assert_eq!(
             figure.matches("class=\"area").count(),
             4,
-            "expected 2 segments and 2 legend entries: {figure}"
+            "expected 2 sections and 2 legend entries: {figure}"
         );
         assert!(figure.contains("40 &amp; more") && figure.contains("xxx\u{2026}</text>"));
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use muster_plan::library::{NewTask, parse_name};
 use muster_proto::TaskId;
-use muster_proto::task::{Dependency, DependencyKind, Overlay, WHOLE_DIRECTORY};
+use muster_proto::task::{Dependency, DependencyKind, Merge, WHOLE_DIRECTORY};
 use muster_study::paths::{normalize, text_of};
 
 use super::QueueState;
@@ -32,8 +32,8 @@ pub(super) fn take_from_predecessors(state: &QueueState, task: &mut NewTask) {
         let kinds = outputs.iter().filter_map(|output| {
             let path = text_of(output.path.as_ref()?.strip_prefix(&current_dir).ok()?);
             if output.name == WHOLE_DIRECTORY {
-                let overlay = Overlay::of_all_outputs(TaskId(number), &path, 0)?;
-                return Some(DependencyKind::Overlay(Box::new(overlay)));
+                let merge = Merge::of_all_outputs(TaskId(number), &path, 0)?;
+                return Some(DependencyKind::Merge(Box::new(merge)));
             }
             let name = parse_name(named.get(&path)?).ok()?;
             Some(DependencyKind::of_output(parse_name(&output.name).ok()?, name))

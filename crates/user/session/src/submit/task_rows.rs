@@ -11,13 +11,13 @@ use crate::submit::submit_ensemble::SubmittedPart;
 #[derive(Debug, Default)]
 pub struct TaskRows {
     /// Sorted by first task.
-    segments: Vec<Segment>,
+    ranges: Vec<RowRange>,
     submitted: u64,
 }
 
 /// Consecutive tasks that map to consecutive rows.
 #[derive(Debug)]
-struct Segment {
+struct RowRange {
     first_task: TaskId,
     first_row: u64,
     count: u64,
@@ -34,12 +34,12 @@ impl TaskRows {
         let mut row = submitted.first_row;
         for (first, last) in submitted.ranges {
             let count = last.0 - first.0 + 1;
-            let next_index = self.segments.partition_point(|segment| segment.first_task < first);
-            match next_index.checked_sub(1).map(|previous| &mut self.segments[previous]) {
-                Some(segment) if segment.is_followed_by(first, row) => segment.count += count,
-                Some(_) | None => self.segments.insert(
+            let next_index = self.ranges.partition_point(|range| range.first_task < first);
+            match next_index.checked_sub(1).map(|previous| &mut self.ranges[previous]) {
+                Some(range) if range.is_followed_by(first, row) => range.count += count,
+                Some(_) | None => self.ranges.insert(
                     next_index,
-                    Segment { first_task: first, first_row: row, count, ended: 0 },
+                    RowRange { first_task: first, first_row: row, count, ended: 0 },
                 ),
             }
             row += count;
@@ -49,30 +49,29 @@ impl TaskRows {
 
     /// Returns the row of a task, counted from 0.
     pub fn row(&self, task: TaskId) -> Option<u64> {
-        let next_index = self.segments.partition_point(|segment| segment.first_task <= task);
-        let segment = self.segments.get(next_index.checked_sub(1)?)?;
-        let offset = task.0 - segment.first_task.0;
-        (offset < segment.count).then(|| segment.first_row + offset)
+        let next_index = self.ranges.partition_point(|range| range.first_task <= task);
+        let range = self.ranges.get(next_index.checked_sub(1)?)?;
+        let offset = task.0 - range.first_task.0;
+        (offset < range.count).then(|| range.first_row + offset)
     }
 
-    /// Marks a task as ended. Call this only once per task. A segment is dropped when all its tasks
+    /// Marks a task as ended. Call this only once per task. A range is dropped when all its tasks
     /// have ended.
     pub fn mark_ended(&mut self, task: TaskId) {
-        let next_index = self.segments.partition_point(|segment| segment.first_task <= task);
+        let next_index = self.ranges.partition_point(|range| range.first_task <= task);
         if let Some(index) = next_index.checked_sub(1) {
-            self.segments[index].ended += 1;
-            if self.segments[index].ended == self.segments[index].count {
-                self.segments.remove(index);
+            self.ranges[index].ended += 1;
+            if self.ranges[index].ended == self.ranges[index].count {
+                self.ranges.remove(index);
             }
         }
     }
 
     /// Returns the id ranges that are still tracked, merging adjacent ones.
     pub fn ranges(&self) -> Vec<TaskRange> {
-        let range = |segment: &Segment| {
-            (segment.first_task, TaskId(segment.first_task.0 + segment.count - 1))
-        };
-        TaskSet::from_iter(self.segments.iter().map(range)).ranges().collect()
+        let range =
+            |range: &RowRange| (range.first_task, TaskId(range.first_task.0 + range.count - 1));
+        TaskSet::from_iter(self.ranges.iter().map(range)).ranges().collect()
     }
 
     /// Returns the number of submitted rows, including rows with unreadable files.
@@ -81,7 +80,7 @@ impl TaskRows {
     }
 }
 
-impl Segment {
+impl RowRange {
     fn is_followed_by(&self, task: TaskId, row: u64) -> bool {
         self.first_task.0 + self.count == task.0 && self.first_row + self.count == row
     }
@@ -112,7 +111,7 @@ mod tests {
         for task in [21, 5, 20] {
             rows.mark_ended(TaskId(task));
         }
-        // Task 5 is still listed, because the rest of its segment has not ended.
+        // Task 5 is still listed, because the rest of its range has not ended.
         assert_eq!(rows.ranges(), [range(5, 8)]);
         assert_eq!(rows.submitted(), 6);
     }

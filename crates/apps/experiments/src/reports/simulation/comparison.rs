@@ -237,7 +237,7 @@ impl Comparison {
             title: format!("{}.", metric.label),
             description: "One bar for each simulation.".to_owned(),
             x_title: unit.to_owned(),
-            segments: vec![metric.label.clone()],
+            sections: vec![metric.label.clone()],
             rows: rows.collect(),
         }
     }
@@ -259,7 +259,7 @@ impl Comparison {
             description: "Time in accepted attempts (busy), in other attempts (lost), and without a task (idle)."
                 .to_owned(),
             x_title: "core days".to_owned(),
-            segments: ["busy", "lost", "idle"].map(str::to_owned).to_vec(),
+            sections: ["busy", "lost", "idle"].map(str::to_owned).to_vec(),
             rows: rows.collect(),
         }
     }

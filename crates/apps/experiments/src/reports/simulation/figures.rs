@@ -151,7 +151,7 @@ pub fn core_time(report: &RunReport) -> StackedBarChart {
     let mut parts = vec![("busy", days.busy), ("lost", days.lost), ("idle", days.idle)];
     parts.extend((days.open > 0.0).then_some(("open at the end", days.open)));
     let total: f64 = parts.iter().map(|(_, amount)| *amount).sum();
-    let segments = parts.iter().map(|&(name, amount)| {
+    let sections = parts.iter().map(|&(name, amount)| {
         format!(
             "{name} {} ({})",
             amounts::number(amount),
@@ -165,7 +165,7 @@ pub fn core_time(report: &RunReport) -> StackedBarChart {
             amounts::percent(report.goodput)
         ),
         x_title: "core days".to_owned(),
-        segments: segments.collect(),
+        sections: sections.collect(),
         rows: vec![StackedBar {
             name: String::new(),
             lengths: parts.iter().map(|(_, amount)| *amount).collect(),
@@ -198,7 +198,7 @@ pub fn links(report: &RunReport) -> StackedBarChart {
             table has the numbers."
                 .to_owned(),
         x_title: unit.to_owned(),
-        segments: names.map(str::to_owned).to_vec(),
+        sections: names.map(str::to_owned).to_vec(),
         rows: rows.collect(),
     }
 }
@@ -220,7 +220,7 @@ pub fn caches(report: &RunReport) -> StackedBarChart {
         description: "A hit is a file that was cached when an attempt needed it. A miss is a file that was absent or still being downloaded."
             .to_owned(),
         x_title: "share of the files needed".to_owned(),
-        segments: vec!["hits".to_owned(), "misses".to_owned()],
+        sections: vec!["hits".to_owned(), "misses".to_owned()],
         rows: rows.collect(),
     }
 }

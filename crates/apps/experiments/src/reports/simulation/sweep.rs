@@ -316,7 +316,7 @@ impl Sweep {
                 self.swept_keys.join(", ")
             ),
             x_title: format!("makespan ({unit})"),
-            segments: vec!["makespan".to_owned()],
+            sections: vec!["makespan".to_owned()],
             rows: rows.collect(),
         }
     }

@@ -1,4 +1,4 @@
-//! Tests of links tunnelled through TCP when UDP is blocked.
+//! Tests of links carried through TCP when UDP is blocked.
 
 use std::net::SocketAddr;
 
@@ -77,7 +77,7 @@ async fn invalid_tcp_clients_do_not_block_other_peers() {
 }
 
 #[tokio::test]
-async fn tunnel_reports_its_close_reason() {
+async fn fallback_reports_its_close_reason() {
     let world = World::new();
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
     let (address, _firewall) = firewall(listener.local_address()).await;

@@ -1,6 +1,6 @@
-//! Tunnels QUIC packets through a TLS stream over TCP, for networks that block UDP.
+//! Carries QUIC packets through a TLS stream over TCP, for networks that block UDP.
 //!
-//! Each TCP connection carries one QUIC connection. The tunnel replaces the UDP socket, so links
+//! Each TCP connection carries one QUIC connection. The fallback replaces the UDP socket, so links
 //! and streams work as they do over UDP. The listener first sends a version byte. After that, each
 //! packet is prefixed with its length as a big-endian `u16`.
 
@@ -27,10 +27,10 @@ use super::tuning::allow_large_packets;
 /// The ALPN name of the outer TLS stream.
 pub(super) const ALPN: &[u8] = b"muster-tcp/1";
 
-/// The tunnel's protocol version, which the listener sends as the first byte.
+/// The fallback's protocol version, which the listener sends as the first byte.
 pub(super) const VERSION: u8 = 1;
 
-/// The size of a tunnel's send buffer. A larger buffer would only delay urgent packets.
+/// The size of a fallback's send buffer. A larger buffer would only delay urgent packets.
 const UNSENT_BYTES_MAX: usize = 128 << 10;
 /// The read size, which is the maximum size of a TLS record.
 const READ_BYTES: usize = 16 << 10;
@@ -53,10 +53,10 @@ pub(super) fn endpoint(
     if remote.is_ipv6() && local.is_ipv4() {
         local.set_ip(std::net::Ipv6Addr::UNSPECIFIED.into());
     }
-    let socket = TunnelSocket {
+    let socket = FallbackSocket {
         local,
         remote,
-        tunnel: Mutex::new(Tunnel {
+        fallback: Mutex::new(Fallback {
             stream,
             received: Vec::new(),
             unsent: Vec::new(),
@@ -69,14 +69,14 @@ pub(super) fn endpoint(
 
 /// Emulates a UDP socket whose only peer is at the other end of the stream.
 #[derive(Debug)]
-struct TunnelSocket {
+struct FallbackSocket {
     local: SocketAddr,
     remote: SocketAddr,
-    tunnel: Mutex<Tunnel>,
+    fallback: Mutex<Fallback>,
 }
 
 #[derive(Debug)]
-struct Tunnel {
+struct Fallback {
     stream: TlsOverTcp,
     /// Received bytes, starting at the first packet that has not been passed to quinn.
     received: Vec<u8>,
@@ -87,13 +87,13 @@ struct Tunnel {
     sender_wakers: Vec<Waker>,
 }
 
-impl TunnelSocket {
-    fn tunnel(&self) -> MutexGuard<'_, Tunnel> {
-        self.tunnel.lock().unwrap_or_else(PoisonError::into_inner)
+impl FallbackSocket {
+    fn fallback(&self) -> MutexGuard<'_, Fallback> {
+        self.fallback.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Tunnel {
+impl Fallback {
     /// Writes as much as the stream accepts. The receiving task is woken when the stream is
     /// writable again.
     fn flush(&mut self) -> io::Result<()> {
@@ -165,27 +165,27 @@ impl Tunnel {
 }
 
 /// Wraps an error so that quinn treats it as fatal. quinn ignores connection resets, which mean
-/// nothing for UDP but end a tunnel.
+/// nothing for UDP but end a fallback.
 fn into_fatal_error(error: io::Error) -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, error)
 }
 
-impl AsyncUdpSocket for TunnelSocket {
+impl AsyncUdpSocket for FallbackSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         Box::pin(WritablePoller(self))
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let mut tunnel = self.tunnel();
-        if tunnel.unsent.len() >= UNSENT_BYTES_MAX {
+        let mut fallback = self.fallback();
+        if fallback.unsent.len() >= UNSENT_BYTES_MAX {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         let length = u16::try_from(transmit.contents.len()).map_err(io::Error::other)?;
-        tunnel.unsent.extend_from_slice(&length.to_be_bytes());
-        tunnel.unsent.extend_from_slice(transmit.contents);
-        if tunnel.flush().is_err() {
+        fallback.unsent.extend_from_slice(&length.to_be_bytes());
+        fallback.unsent.extend_from_slice(transmit.contents);
+        if fallback.flush().is_err() {
             // Wake the receiving task, which then hits the same error and closes the connection.
-            tunnel.receiver_waker.wake_by_ref();
+            fallback.receiver_waker.wake_by_ref();
         }
         Ok(())
     }
@@ -196,15 +196,15 @@ impl AsyncUdpSocket for TunnelSocket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let mut tunnel = self.tunnel();
-        tunnel.receiver_waker.clone_from(context.waker());
-        tunnel.flush().map_err(into_fatal_error)?;
+        let mut fallback = self.fallback();
+        fallback.receiver_waker.clone_from(context.waker());
+        fallback.flush().map_err(into_fatal_error)?;
         loop {
-            let count = tunnel.take_packets(self.remote, buffers, meta);
+            let count = fallback.take_packets(self.remote, buffers, meta);
             if count > 0 {
                 return Poll::Ready(Ok(count));
             }
-            ready!(tunnel.poll_read(context)).map_err(into_fatal_error)?;
+            ready!(fallback.poll_read(context)).map_err(into_fatal_error)?;
         }
     }
 
@@ -217,26 +217,26 @@ impl AsyncUdpSocket for TunnelSocket {
     }
 }
 
-/// Waits until a tunnel's send buffer has space.
+/// Waits until a fallback's send buffer has space.
 #[derive(Debug)]
-struct WritablePoller(Arc<TunnelSocket>);
+struct WritablePoller(Arc<FallbackSocket>);
 
 impl UdpPoller for WritablePoller {
     fn poll_writable(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut tunnel = self.0.tunnel();
-        if tunnel.unsent.len() < UNSENT_BYTES_MAX {
+        let mut fallback = self.0.fallback();
+        if fallback.unsent.len() < UNSENT_BYTES_MAX {
             return Poll::Ready(Ok(()));
         }
         let is_known = |sender: &Waker| sender.will_wake(context.waker());
-        if !tunnel.sender_wakers.iter().any(is_known) {
-            tunnel.sender_wakers.push(context.waker().clone());
+        if !fallback.sender_wakers.iter().any(is_known) {
+            fallback.sender_wakers.push(context.waker().clone());
         }
         Poll::Pending
     }
 }
 
 /// A quinn runtime with logging disabled, because quinn logs an error when its socket closes, which
-/// is normal for a tunnel.
+/// is normal for a fallback.
 #[derive(Debug)]
 struct QuietRuntime;
 

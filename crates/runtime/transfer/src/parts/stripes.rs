@@ -1,8 +1,8 @@
-//! Requests the missing parts of a large file in segments.
+//! Requests the missing parts of a large file in stripes.
 //!
-//! Segments are requested in order. Over TCP, each transfer thread handles one long segment at a
-//! time. Over QUIC, as many segments are in flight as fit into the connection's window. Each
-//! segment is read in *chunks* of varying size, which other threads verify and write.
+//! Stripes are requested in order. Over TCP, each transfer thread handles one long stripe at a
+//! time. Over QUIC, as many stripes are in flight as fit into the connection's window. Each
+//! stripe is read in *chunks* of varying size, which other threads verify and write.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -22,14 +22,14 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 
 use super::{IncomingParts, PARTS_CHUNK_BYTES, log_disk_error, to_wire_groups};
-use crate::SEGMENT_BYTES;
+use crate::STRIPE_BYTES;
 use crate::carrier::{Source, Streams};
 use crate::fetch::ReceiveError;
 use crate::store_handle::StoreHandle;
 use crate::stream::{self, ReadStatus, RefusalReason, TransferError};
 
 /// Fetches all missing parts, over TCP if the link prefers it and otherwise over QUIC. After a
-/// failure, still waits for the segments that are in flight.
+/// failure, still waits for the stripes that are in flight.
 pub(super) async fn fetch_all(
     link: &Link,
     store: &StoreHandle,
@@ -44,15 +44,15 @@ pub(super) async fn fetch_all(
     let missing = incoming.partial.missing();
     let missing_groups: u64 = missing.iter().map(|range| range.end - range.start).sum();
     if link.prefers_tcp(missing_groups * GROUP_BYTES) {
-        match fetch_segments(link, &destination, StreamKind::Tcp).await? {
-            SegmentOutcome::Received => return Ok(FetchResult::Stored),
-            SegmentOutcome::Absent => return Ok(FetchResult::Absent),
-            SegmentOutcome::NoTcp => {}
+        match fetch_stripes(link, &destination, StreamKind::Tcp).await? {
+            StripeOutcome::Received => return Ok(FetchResult::Stored),
+            StripeOutcome::Absent => return Ok(FetchResult::Absent),
+            StripeOutcome::NoTcp => {}
         }
     }
-    Ok(match fetch_segments(link, &destination, StreamKind::Quic).await? {
-        SegmentOutcome::Received => FetchResult::Stored,
-        SegmentOutcome::Absent | SegmentOutcome::NoTcp => FetchResult::Absent,
+    Ok(match fetch_stripes(link, &destination, StreamKind::Quic).await? {
+        StripeOutcome::Received => FetchResult::Stored,
+        StripeOutcome::Absent | StripeOutcome::NoTcp => FetchResult::Absent,
     })
 }
 
@@ -63,7 +63,7 @@ enum StreamKind {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum SegmentOutcome {
+enum StripeOutcome {
     Received,
     /// The peer does not have the file.
     Absent,
@@ -71,18 +71,18 @@ enum SegmentOutcome {
     NoTcp,
 }
 
-/// Fetches the missing parts over streams of one kind. Stops requesting segments after the first
+/// Fetches the missing parts over streams of one kind. Stops requesting stripes after the first
 /// failure.
-async fn fetch_segments(
+async fn fetch_stripes(
     link: &Link,
     destination: &Arc<Destination>,
     kind: StreamKind,
-) -> Result<SegmentOutcome, ReceiveError> {
+) -> Result<StripeOutcome, ReceiveError> {
     let mut missing = VecDeque::from(destination.incoming.partial.missing());
-    let (sender, mut finished_segments) = mpsc::channel(1);
+    let (sender, mut finished_stripes) = mpsc::channel(1);
     let mut tasks = Tasks::new();
     let mut in_flight = 0;
-    let mut result = Ok(SegmentOutcome::Received);
+    let mut result = Ok(StripeOutcome::Received);
     loop {
         while !missing.is_empty()
             && let Some(link) = choose_link(link, kind, in_flight)
@@ -91,20 +91,20 @@ async fn fetch_segments(
                 StreamKind::Quic => link.runtime(),
                 StreamKind::Tcp => next_runtime(),
             };
-            let segment = Segment::take(&mut missing, link, kind, destination);
+            let stripe = Stripe::take(&mut missing, link, kind, destination);
             let sender = sender.clone();
             in_flight += 1;
-            tasks.spawn_on(&runtime, "segment", async move {
-                sender.send(segment.fetch(kind).await).await.ok();
+            tasks.spawn_on(&runtime, "stripe", async move {
+                sender.send(stripe.fetch(kind).await).await.ok();
             });
         }
         if in_flight == 0 {
             return result;
         }
-        if let Ok(Some(outcome)) = timeout(REFILL_INTERVAL, finished_segments.recv()).await {
+        if let Ok(Some(outcome)) = timeout(REFILL_INTERVAL, finished_stripes.recv()).await {
             in_flight -= 1;
-            if outcome != Ok(SegmentOutcome::Received) {
-                // Request no more segments, and only wait for those in flight.
+            if outcome != Ok(StripeOutcome::Received) {
+                // Request no more stripes, and only wait for those in flight.
                 missing.clear();
                 result = result.and(outcome);
             }
@@ -112,7 +112,7 @@ async fn fetch_segments(
     }
 }
 
-/// Chooses a connection for a file's next segment, given `in_flight` segments in flight. Returns `None`
+/// Chooses a connection for a file's next stripe, given `in_flight` stripes in flight. Returns `None`
 /// if no connection has spare capacity.
 fn choose_link(link: &Link, kind: StreamKind, in_flight: usize) -> Option<Link> {
     if kind == StreamKind::Tcp {
@@ -121,10 +121,10 @@ fn choose_link(link: &Link, kind: StreamKind, in_flight: usize) -> Option<Link> 
     let parallel =
         link.parallel_links().into_iter().max_by_key(|candidate| candidate.window().free_bytes());
     let chosen = parallel.unwrap_or_else(|| link.clone());
-    (in_flight < SEGMENTS_MIN || chosen.window().free_bytes() > 0).then_some(chosen)
+    (in_flight < STRIPES_MIN || chosen.window().free_bytes() > 0).then_some(chosen)
 }
 
-/// The partial file that all segments of one transfer write to.
+/// The partial file that all stripes of one transfer write to.
 struct Destination {
     store: StoreHandle,
     incoming: Arc<IncomingParts>,
@@ -135,26 +135,26 @@ struct Destination {
 }
 
 /// One request for part of a file.
-struct Segment {
+struct Stripe {
     groups: Vec<Range<u64>>,
     link: Link,
-    /// The segment's share of the QUIC connection's window.
+    /// The stripe's share of the QUIC connection's window.
     credit: Option<ReceiveCredit>,
     destination: Arc<Destination>,
 }
 
-impl Segment {
+impl Stripe {
     fn take(
         missing: &mut VecDeque<Range<u64>>,
         link: Link,
         kind: StreamKind,
         destination: &Arc<Destination>,
-    ) -> Segment {
+    ) -> Stripe {
         let bytes_max = match kind {
-            StreamKind::Tcp => TCP_SEGMENT_BYTES,
-            StreamKind::Quic if link.is_distant() => SEGMENT_BYTES,
+            StreamKind::Tcp => TCP_STRIPE_BYTES,
+            StreamKind::Quic if link.is_distant() => STRIPE_BYTES,
             // The stream window is no bottleneck for a nearby peer, so make fewer, larger requests.
-            StreamKind::Quic => 2 * SEGMENT_BYTES,
+            StreamKind::Quic => 2 * STRIPE_BYTES,
         };
         let groups_max = bytes_max / GROUP_BYTES;
         let mut groups = Vec::new();
@@ -172,10 +172,10 @@ impl Segment {
         }
         let credit = (kind == StreamKind::Quic)
             .then(|| link.window().reserve_receive(group_count * GROUP_BYTES));
-        Segment { groups, link, credit, destination: Arc::clone(destination) }
+        Stripe { groups, link, credit, destination: Arc::clone(destination) }
     }
 
-    async fn fetch(mut self, kind: StreamKind) -> Result<SegmentOutcome, ReceiveError> {
+    async fn fetch(mut self, kind: StreamKind) -> Result<StripeOutcome, ReceiveError> {
         let tree = self.destination.incoming.partial.tree();
         let request = BulkRequest::Parts {
             digest: tree.digest,
@@ -186,24 +186,24 @@ impl Segment {
             StreamKind::Tcp => Box::pin(Streams::request_over_tcp(&self.link, &request)).await,
         };
         let Some(mut streams) = opened else {
-            return Ok(SegmentOutcome::NoTcp);
+            return Ok(StripeOutcome::NoTcp);
         };
         let received = self.receive(&mut streams.receiving).await;
         match received {
             Err(ReceiveError::WrongContents) => streams.refuse(RefusalReason::WrongContents),
             Err(ReceiveError::Disk) => streams.refuse(RefusalReason::Disk),
             Err(ReceiveError::Stream(error)) if streams.fall_back_after(error) => {
-                return Ok(SegmentOutcome::NoTcp);
+                return Ok(StripeOutcome::NoTcp);
             }
             Err(ReceiveError::Stream(_)) | Ok(_) => {}
         }
         received
     }
 
-    async fn receive(&mut self, stream: &mut impl Source) -> Result<SegmentOutcome, ReceiveError> {
+    async fn receive(&mut self, stream: &mut impl Source) -> Result<StripeOutcome, ReceiveError> {
         let tree = self.destination.incoming.partial.tree();
         match stream::read_length(stream).await? {
-            ABSENT => return Ok(SegmentOutcome::Absent),
+            ABSENT => return Ok(StripeOutcome::Absent),
             bytes if bytes == tree.bytes => {}
             bytes => {
                 // The peer's file was truncated or overwritten. Report wrong contents, which makes
@@ -228,14 +228,14 @@ impl Segment {
             let write = self.destination.write(writer, chunk);
             // Read and decrypt the next chunk while this chunk is being written.
             //
-            // If the write fails or completes the segment, this function must return without
+            // If the write fails or completes the stripe, this function must return without
             // waiting for the read. `try_join` stops early only on `Err`, so the write future uses
             // `Err(result)` to mean "return `result` now", even if `result` is a success.
             let write_done = Notify::new();
             let written = async {
                 let open_writer = write.await;
                 write_done.notify_one();
-                open_writer.map_err(Err)?.ok_or(Ok(SegmentOutcome::Received))
+                open_writer.map_err(Err)?.ok_or(Ok(StripeOutcome::Received))
             };
             let read = async {
                 Ok(match status {
@@ -252,7 +252,7 @@ impl Segment {
             if let Some(credit) = &mut self.credit {
                 credit.consume(bytes as u64);
             }
-            // A complete segment has returned above, so a finished stream has ended too early.
+            // A complete stripe has returned above, so a finished stream has ended too early.
             if status? == ReadStatus::Finished {
                 return Err(TransferError::ConnectionLost.into());
             }
@@ -292,8 +292,8 @@ impl Segment {
         let status = loop {
             let received = self.destination.incoming.received_bytes();
             match stream::read_more(stream, 1, chunk).await {
-                // Keep waiting while other segments make progress, because the peer may be relaying
-                // the file and not have this segment yet.
+                // Keep waiting while other stripes make progress, because the peer may be relaying
+                // the file and not have this stripe yet.
                 Err(TransferError::Stalled)
                     if self.destination.incoming.received_bytes() > received => {}
                 status => break status?,
@@ -325,7 +325,7 @@ impl Segment {
 }
 
 impl Destination {
-    /// Verifies and writes a chunk. Returns the writer unless its segment is complete.
+    /// Verifies and writes a chunk. Returns the writer unless its stripe is complete.
     async fn write(
         &self,
         mut writer: DropOn<VerifiedWriter>,
@@ -354,11 +354,11 @@ impl Destination {
     }
 }
 
-/// The length of a segment over TCP, large enough to amortize the handshake and slow start.
-const TCP_SEGMENT_BYTES: u64 = 256 << 20;
-/// The number of segments that a file may have in flight even if other files fill the window.
-const SEGMENTS_MIN: usize = 2;
-/// How often to check the window for spare capacity while no segment completes.
+/// The length of a stripe over TCP, large enough to amortize the handshake and slow start.
+const TCP_STRIPE_BYTES: u64 = 256 << 20;
+/// The number of stripes that a file may have in flight even if other files fill the window.
+const STRIPES_MIN: usize = 2;
+/// How often to check the window for spare capacity while no stripe completes.
 const REFILL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for more bytes before writing a partial chunk.
 const GATHER_TIME: Duration = Duration::from_millis(20);

@@ -4,7 +4,7 @@
 //! `a.txt` has not been downloaded yet (it is *pending*), the local `data` is stale.
 //!
 //! A named output becomes an ordinary dependency. If a step declares a pattern or `--output .`, the
-//! file names are not known in advance, so the task gets an [`Overlay`]: the worker copies that
+//! file names are not known in advance, so the task gets a [`Merge`]: the worker copies that
 //! step's outputs over the directory.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,7 @@ use std::path::Path;
 
 use muster_proto::limits::PREDECESSORS_MAX;
 use muster_proto::numbering::Numbering;
-use muster_proto::task::{Dependency, DependencyKind, Overlay, WHOLE_DIRECTORY};
+use muster_proto::task::{Dependency, DependencyKind, Merge, WHOLE_DIRECTORY};
 use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
 use muster_proto::{HERE, RelPath, TaskId};
 use muster_store::FileError;
@@ -150,15 +150,15 @@ impl StepTask {
             || may_descend && strip_directory(directory, &path).is_some()
     }
 
-    /// Returns the overlay that copies this task's outputs over `directory`. `number` makes the
+    /// Returns the merge that copies this task's outputs over `directory`. `number` makes the
     /// name of the staging directory unique.
-    fn overlay(&self, directory: &str, number: usize) -> Option<DependencyKind> {
+    fn merge(&self, directory: &str, number: usize) -> Option<DependencyKind> {
         let path = |text: &str| RelPath::new(if text.is_empty() { HERE } else { text }).ok();
         // If `directory` is inside the output directory, copy only that part of the outputs.
         // Otherwise copy all outputs to the output directory.
         let (output, target) = strip_directory(directory, &self.output_dir)
             .map_or(("", &*self.output_dir), |rest| (rest, directory));
-        Some(DependencyKind::Overlay(Box::new(Overlay {
+        Some(DependencyKind::Merge(Box::new(Merge {
             output: path(output)?,
             staging: path(&format!(".muster-step-{number}"))?,
             target: path(target)?,
@@ -190,8 +190,8 @@ impl Ensemble {
             return Ok(Vec::new());
         }
         let mut named_outputs = BTreeMap::new();
-        let mut overlays = Vec::new();
-        let mut needs_overlays = false;
+        let mut merges = Vec::new();
+        let mut needs_merges = false;
         for (id, task) in
             self.steps.find_pending(required_successes(self.dependencies_of(row.number)))
         {
@@ -200,26 +200,26 @@ impl Ensemble {
                     task.pending_outputs.iter().filter(|name| task.may_write_to(name, directory)),
                 );
                 if !names.is_empty() {
-                    overlays.extend(
-                        task.overlay(directory, overlays.len()).map(|kind| dependency_on(id, kind)),
+                    merges.extend(
+                        task.merge(directory, merges.len()).map(|kind| dependency_on(id, kind)),
                     );
                 }
                 for name in names {
                     let path = join(&task.output_dir, name);
-                    // Overlays are needed for a pattern, and for a path that occurs twice. They are
+                    // Merges are needed for a pattern, and for a path that occurs twice. They are
                     // also needed if the output is a directory, because an ordinary dependency
                     // would replace the whole local directory, which may hold other results.
-                    needs_overlays |= is_pattern(name)
+                    needs_merges |= is_pattern(name)
                         || local_path(&path).is_dir()
                         || named_outputs.insert(path, (id, name)).is_some();
                 }
             }
         }
-        if overlays.len().max(named_outputs.len()) + predecessor_files.len() >= PREDECESSORS_MAX {
+        if merges.len().max(named_outputs.len()) + predecessor_files.len() >= PREDECESSORS_MAX {
             return Err(EnsembleError::ManyPassedFiles);
         }
-        if needs_overlays {
-            return Ok(overlays);
+        if needs_merges {
+            return Ok(merges);
         }
         for dependency in self.dependencies_of(row.number).chain(predecessor_files.iter().cloned())
         {

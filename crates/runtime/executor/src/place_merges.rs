@@ -1,9 +1,9 @@
 //! Merges the outputs of a workflow's earlier tasks into the sandbox of the next task.
 //!
-//! The files of one earlier task are an *overlay* (unrelated to overlay mounts). They arrive in a
+//! The files of one earlier task are a *merge*. They arrive in a
 //! staging directory, and are then moved to their final paths, replacing any inputs there.
 //!
-//! If several overlays have the same file, the latest workflow step wins. For example, if task B
+//! If several merges have the same file, the latest workflow step wins. For example, if task B
 //! ran after task A and both wrote `state.dat`, the sandbox gets B's version.
 
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 
-use muster_proto::task::Overlay;
+use muster_proto::task::Merge;
 use muster_proto::text::escape::escape_control;
 use muster_proto::{RelPath, TaskId};
 use muster_store::remove_tree::remove_at;
@@ -23,8 +23,8 @@ use super::place_inputs::create_directory;
 use super::sandbox::open_directory;
 
 /// One earlier task's files in their staging directory.
-pub(super) struct StagedOverlay<'a> {
-    pub overlay: &'a Overlay,
+pub(super) struct StagedMerge<'a> {
+    pub merge: &'a Merge,
     pub producer: TaskId,
     pub names: Vec<RelPath>,
 }
@@ -34,23 +34,23 @@ pub(super) struct StagedOverlay<'a> {
 /// If tasks of the same step have written different versions of a file, the sandbox gets none of
 /// them, and a warning goes to the task's standard error. The task still runs, because the file is
 /// usually a by-product that it does not read, for example `Rplots.pdf`.
-pub(super) fn place_overlays(
+pub(super) fn place_merges(
     work: BorrowedFd<'_>,
-    overlays: &[StagedOverlay<'_>],
+    merges: &[StagedMerge<'_>],
     directory_mode: Mode,
 ) -> io::Result<Vec<RelPath>> {
-    // Maps each target path to its candidate versions, as (overlay, staged path) pairs.
+    // Maps each target path to its candidate versions, as (merge, staged path) pairs.
     let mut versions = BTreeMap::<RelPath, Vec<_>>::new();
-    for staged in overlays {
+    for staged in merges {
         for name in &staged.names {
-            if let Some(target) = staged.overlay.target_name(name) {
+            if let Some(target) = staged.merge.target_name(name) {
                 versions.entry(target).or_default().push((staged, name));
             }
         }
     }
     for (target, versions) in &mut versions {
-        let last_step = versions.iter().map(|(staged, _)| staged.overlay.step).max();
-        versions.retain(|(staged, _)| Some(staged.overlay.step) == last_step);
+        let last_step = versions.iter().map(|(staged, _)| staged.merge.step).max();
+        versions.retain(|(staged, _)| Some(staged.merge.step) == last_step);
         let (first, name) = versions[0];
         let source = Entry::open(work, name, directory_mode)?;
         let destination = Entry::open(work, target, directory_mode)?;
@@ -67,8 +67,8 @@ pub(super) fn place_overlays(
             }
         }
     }
-    for staged in overlays {
-        Entry::open(work, &staged.overlay.staging, directory_mode)?.remove()?;
+    for staged in merges {
+        Entry::open(work, &staged.merge.staging, directory_mode)?.remove()?;
     }
     Ok(versions.into_keys().collect())
 }
@@ -77,7 +77,7 @@ pub(super) fn place_overlays(
 fn find_conflicting_producer(
     work: BorrowedFd<'_>,
     file: &Entry,
-    others: &[(&StagedOverlay<'_>, &RelPath)],
+    others: &[(&StagedMerge<'_>, &RelPath)],
 ) -> io::Result<Option<TaskId>> {
     if !others.is_empty() {
         let contents = file.hash_contents()?;

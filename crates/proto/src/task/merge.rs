@@ -1,6 +1,6 @@
-//! Overlays, which merge the outputs of a predecessor into this task's input directory.
+//! Merges the outputs of a predecessor into this task's input directory.
 //!
-//! An overlay names three directories: `output`, `staging` and `target`. The predecessor's file
+//! A merge names three directories: `output`, `staging` and `target`. The predecessor's file
 //! `<output>/a.dat` arrives in the task's sandbox as `<staging>/a.dat`, and is then moved to
 //! `<target>/a.dat`.
 
@@ -15,24 +15,24 @@ use crate::{RelPath, TaskId};
 /// submission, for example with `--output .`. The predecessor's files replace input files with the
 /// same names, and all other inputs are kept.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Overlay {
+pub struct Merge {
     /// The directory in the predecessor's sandbox, or `.` for all outputs. It need not exist.
     pub output: RelPath,
     /// A temporary directory that receives the files. It is unique among the task's inputs.
     pub staging: RelPath,
     /// The directory to which the worker then moves the files, or `.`.
     pub target: RelPath,
-    /// Decides which file wins if several overlays bring the same name. It is the predecessor's
+    /// Decides which file wins if several merges bring the same name. It is the predecessor's
     /// position in its chain: if B runs after A, B has the higher step, and B's file replaces A's.
     /// Different files with the same name and step are a conflict.
     pub step: u32,
 }
 
-impl Overlay {
-    /// Returns the overlay that moves all outputs of `producer` to the directory `target`, which is
+impl Merge {
+    /// Returns the merge that moves all outputs of `producer` to the directory `target`, which is
     /// empty for the task's own directory. Returns `None` if `target` is not a valid path.
-    pub fn of_all_outputs(producer: TaskId, target: &str, step: u32) -> Option<Overlay> {
-        Some(Overlay {
+    pub fn of_all_outputs(producer: TaskId, target: &str, step: u32) -> Option<Merge> {
+        Some(Merge {
             output: RelPath::new(HERE).ok()?,
             staging: RelPath::new(&format!(".muster-step-{}", producer.0)).ok()?,
             target: RelPath::new(if target.is_empty() { HERE } else { target }).ok()?,
@@ -40,7 +40,7 @@ impl Overlay {
         })
     }
 
-    /// Returns the name in the staging directory for an output, if the overlay includes it.
+    /// Returns the name in the staging directory for an output, if the merge includes it.
     pub fn staged_name(&self, output: &RelPath) -> Option<RelPath> {
         if self.output.as_str() == HERE {
             RelPath::new(&format!("{}/{output}", self.staging)).ok()
@@ -73,7 +73,7 @@ impl Overlay {
             name: self.staging.clone(),
             files,
             pack,
-            overlay: Some(Box::new(self.clone())),
+            merge: Some(Box::new(self.clone())),
         };
         let mut inputs = Vec::new();
         let mut files = Vec::new();

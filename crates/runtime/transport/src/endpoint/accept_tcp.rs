@@ -1,4 +1,4 @@
-//! Accepts TCP connections. Each is either a tunnel, which carries QUIC packets from a network that
+//! Accepts TCP connections. Each is either a fallback, which carries QUIC packets from a network that
 //! blocks UDP, or a stream for a large file.
 
 use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
@@ -19,7 +19,7 @@ use tokio_rustls::TlsAcceptor;
 use super::link::Carrier;
 use super::listen::{HandshakeContext, HandshakeOutcome};
 use super::tuning::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX};
-use super::{EndpointError, log_refusal, stateless_reset, tcp_streams, tls, tunnel};
+use super::{EndpointError, log_refusal, stateless_reset, tcp_fallback, tcp_streams, tls};
 use muster_host::tasks::Tasks;
 
 /// Opens a TCP listener at the address of the UDP socket.
@@ -37,7 +37,7 @@ pub(super) fn tcp_listener(address: SocketAddr) -> std::io::Result<TcpListener> 
 }
 
 /// The TCP accept loop of one listener.
-pub(super) struct AcceptTunnels {
+pub(super) struct AcceptTcp {
     context: Arc<HandshakeContext>,
     listener: TcpListener,
     acceptor: TlsAcceptor,
@@ -49,13 +49,13 @@ pub(super) struct AcceptTunnels {
 /// Delay after a failed `accept`, for example because too many files are open.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-impl AcceptTunnels {
+impl AcceptTcp {
     pub(super) fn new(
         context: Arc<HandshakeContext>,
         listener: TcpListener,
         stop: watch::Receiver<Option<CloseCode>>,
-    ) -> Result<AcceptTunnels, EndpointError> {
-        Ok(AcceptTunnels {
+    ) -> Result<AcceptTcp, EndpointError> {
+        Ok(AcceptTcp {
             acceptor: tls::acceptor(&context.credentials)?,
             config: stateless_reset::endpoint_config(&context.credentials),
             context,
@@ -67,7 +67,7 @@ impl AcceptTunnels {
     /// Accepts connections until told to stop.
     pub(super) async fn run(mut self) {
         let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
-        let mut tunnels = Tasks::new();
+        let mut fallbacks = Tasks::new();
         loop {
             let next = async {
                 let permit = Arc::clone(&permits).acquire_owned().await.ok();
@@ -86,19 +86,19 @@ impl AcceptTunnels {
             if self.context.is_overloaded.load(Ordering::Relaxed) {
                 continue;
             }
-            let tunnel = AcceptedTcp {
+            let fallback = AcceptedTcp {
                 context: Arc::clone(&self.context),
                 acceptor: self.acceptor.clone(),
                 config: self.config.clone(),
                 stop: self.stop.clone(),
                 remote,
             };
-            tunnels.spawn("tunnel", tunnel.serve(stream, permit));
+            fallbacks.spawn("fallback", fallback.serve(stream, permit));
             // Yield, so that the single task that reads all UDP packets does not wait behind
-            // hundreds of tunnels.
+            // hundreds of fallbacks.
             tokio::task::yield_now().await;
         }
-        tunnels.join().await;
+        fallbacks.join().await;
     }
 }
 
@@ -108,7 +108,7 @@ async fn wait_for_stop(stop: &mut watch::Receiver<Option<CloseCode>>) -> Option<
     *stop.wait_for(Option::is_some).await.ok()?
 }
 
-/// An accepted TCP connection. Its TLS handshake shows whether it is a tunnel or a file stream.
+/// An accepted TCP connection. Its TLS handshake shows whether it is a fallback or a file stream.
 struct AcceptedTcp {
     context: Arc<HandshakeContext>,
     acceptor: TlsAcceptor,
@@ -118,7 +118,7 @@ struct AcceptedTcp {
 }
 
 impl AcceptedTcp {
-    /// Accepts the link inside the tunnel, and waits until the link closes. A file stream is handed
+    /// Accepts the link inside the fallback, and waits until the link closes. A file stream is handed
     /// to `tcp_streams` instead.
     async fn serve(mut self, stream: TcpStream, permit: OwnedSemaphorePermit) {
         let tls_handshake = async {
@@ -136,7 +136,7 @@ impl AcceptedTcp {
             if session.alpn_protocol() == Some(tcp_streams::ALPN) {
                 return tcp_streams::deliver(stream.into()).await.map(|()| None);
             }
-            stream.write_u8(tunnel::VERSION).await?;
+            stream.write_u8(tcp_fallback::VERSION).await?;
             stream.flush().await?;
             Ok(Some(stream))
         };
@@ -157,7 +157,7 @@ impl AcceptedTcp {
         };
         let server_config = (*self.context.default_config).clone();
         let Ok(endpoint) =
-            tunnel::endpoint(stream.into(), self.remote, self.config, Some(server_config))
+            tcp_fallback::endpoint(stream.into(), self.remote, self.config, Some(server_config))
         else {
             return;
         };
@@ -166,7 +166,7 @@ impl AcceptedTcp {
             return;
         };
         let accepted = self.context.handshake(incoming, Carrier::Tcp).await;
-        // A tunnel carries one QUIC connection, so accept no others.
+        // A fallback carries one QUIC connection, so accept no others.
         endpoint.set_server_config(None);
         drop(permit);
         match accepted {
