@@ -26,27 +26,16 @@ pub const PURE: [&str; 12] = [
 /// The role crates, which communicate through `proto::wire` and must not depend on each other.
 const ROLES: [&str; 4] = ["master", "foreman", "worker", "catalog"];
 
-/// Workspace crates that do IO. No pure crate may depend on them.
-const IMPURE: [&str; 19] = [
-    "muster-deploy",
-    "muster-experiments",
-    "muster-workflow",
-    "muster-monitor",
-    "muster-slurm",
-    "muster-capi",
-    "muster-store",
-    "muster-host",
-    "muster-transport",
-    "muster-transfer",
-    "muster-executor",
-    "muster-node",
-    "muster-study",
-    "muster-plan",
-    "muster-session",
-    "muster-embedded",
-    "muster-client",
-    "muster",
-    "muster-python",
+/// The crates and folders below `crates/`, from the lowest layer to the highest. No crate depends on
+/// a higher layer.
+const LAYERS: [&[&str]; 7] = [
+    &["proto"],
+    &["logic"],
+    &ROLES,
+    &["runtime", "sim"],
+    &["user"],
+    &["apps"],
+    &["muster", "python", "capi", "client"],
 ];
 
 /// External IO crates that a pure crate must not depend on, even transitively.
@@ -102,6 +91,14 @@ struct Member {
     manifest: String,
     id: String,
     direct_dependencies: BTreeSet<String>,
+}
+
+impl Member {
+    /// Returns the index in [`LAYERS`], or `None` for tests and developer tools.
+    fn layer(&self) -> Option<usize> {
+        let folder = self.manifest.strip_prefix("crates/")?.split('/').next()?;
+        LAYERS.iter().position(|layer| layer.contains(&folder))
+    }
 }
 
 struct Node {
@@ -195,6 +192,7 @@ pub fn check(graph: &PackageGraph) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (name, member) in &graph.members {
         let short_name = name.strip_prefix("muster-").unwrap_or("");
+        findings.extend(check_layer(graph, member));
         if PURE.contains(&short_name) {
             findings.extend(check_pure_crate(graph, name, member));
         }
@@ -226,12 +224,31 @@ pub fn check(graph: &PackageGraph) -> Vec<Finding> {
     findings
 }
 
+fn check_layer(graph: &PackageGraph, member: &Member) -> Vec<Finding> {
+    let Some(layer) = member.layer() else {
+        return Vec::new();
+    };
+    let higher = graph.members.iter().filter(|(name, other)| {
+        other.layer() > Some(layer)
+            && member.direct_dependencies.contains(*name)
+            && graph.find_chain(&member.id, name).is_some()
+    });
+    higher
+        .map(|(name, _)| {
+            let advice = format!("remove {name}: dependencies point down only (ARCHITECTURE.md).");
+            Finding::in_file(&member.manifest, advice)
+        })
+        .collect()
+}
+
 fn check_pure_crate(graph: &PackageGraph, name: &str, member: &Member) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for impure in IMPURE.iter().filter(|impure| member.direct_dependencies.contains(**impure)) {
-        let advice = format!(
-            "remove {impure}: {name} is pure, and dependencies point down only (ARCHITECTURE)."
-        );
+    let does_io = |other: &&String| {
+        graph.members.get(*other).is_some_and(|member| member.layer().is_some())
+            && !PURE.contains(&other.trim_start_matches("muster-"))
+    };
+    for impure in member.direct_dependencies.iter().filter(does_io) {
+        let advice = format!("remove {impure}: it does IO, and {name} is pure.");
         findings.push(Finding::in_file(&member.manifest, advice));
     }
     for io_crate in EXTERNAL_IO_CRATES {
@@ -283,8 +300,15 @@ mod tests {
                 .iter()
                 .map(|(to, kind)| json!({"name": to, "kind": kind, "source": source(to)}));
             let dependencies: Vec<Value> = dependencies.collect();
-            let manifest =
-                format!("/tree/crates/{}/Cargo.toml", name.trim_start_matches("muster-"));
+            let short_name = name.trim_start_matches("muster-");
+            let folder = match short_name {
+                "sched" => "logic/",
+                "store" | "node" => "runtime/",
+                "report" | "study" => "user/",
+                "workflow" | "slurm" => "apps/",
+                _ => "",
+            };
+            let manifest = format!("/tree/crates/{folder}{short_name}/Cargo.toml");
             packages.push(json!({
                 "id": name,
                 "name": name,
@@ -338,14 +362,14 @@ mod tests {
             (
                 "muster-sim -> muster-sched\nmuster-sched -> rand\nrand -> mio\nmio ->",
                 &[
-                    "crates/sched/Cargo.toml: break the chain muster-sched -> rand -> mio: muster-sched must not be able to do IO.",
+                    "crates/logic/sched/Cargo.toml: break the chain muster-sched -> rand -> mio: muster-sched must not be able to do IO.",
                     "crates/sim/Cargo.toml: break the chain muster-sim -> muster-sched -> rand -> mio: muster-sim must not be able to do IO.",
                 ][..],
             ),
             (
                 "muster-workflow -> muster-slurm\nmuster-slurm -> clap\nclap ->",
                 &[
-                    "crates/workflow/Cargo.toml: break the chain muster-workflow -> muster-slurm -> clap",
+                    "crates/apps/workflow/Cargo.toml: break the chain muster-workflow -> muster-slurm -> clap",
                 ],
             ),
             // Dev-dependencies do not make a crate impure.
@@ -358,13 +382,17 @@ mod tests {
                 ],
             ),
             (
-                "muster-sched -> muster-store\nmuster-store ->",
-                &["crates/sched/Cargo.toml: remove muster-store: muster-sched is pure"],
+                "muster-report -> muster-store\nmuster-store ->",
+                &["crates/user/report/Cargo.toml: remove muster-store: it does IO"],
+            ),
+            (
+                "muster-node -> muster-study\nmuster-study ->",
+                &["crates/runtime/node/Cargo.toml: remove muster-study: dependencies point down"],
             ),
             (
                 "muster-store -> tokio\nmuster-node -> tokio\ntokio ->",
                 &[
-                    "crates/store/Cargo.toml: remove tokio: this crate is synchronous; see ASYNC_ALLOWED.",
+                    "crates/runtime/store/Cargo.toml: remove tokio: this crate is synchronous; see ASYNC_ALLOWED.",
                 ],
             ),
         ] {
