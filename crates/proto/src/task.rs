@@ -344,7 +344,7 @@ pub enum DependencyKind {
         /// The input's name in the dependent task's sandbox.
         name: RelPath,
     },
-    /// All succeed, and the files that the last predecessor has written are overlaid on the inputs.
+    /// All succeed, and the files that the last predecessor has written are merged into the inputs.
     Merge(Box<Merge>),
 }
 

@@ -170,7 +170,7 @@ def from_predecessors(pairs: list[tuple[Source, str]], after: Iterable[Task]) ->
     return [(coming.get(paths[source], source) if isinstance(source, str) else source, name) for source, name in pairs]
 
 
-def overlaid(producers: Iterable[Task], awaited: list[Awaited]) -> list[tuple[str | bytes, str, str]]:
+def merged_outputs(producers: Iterable[Task], awaited: list[Awaited]) -> list[tuple[str | bytes, str, str]]:
     """Adds the outputs of ``producers`` to a copy of the directory that was made before they ended.
     Returns the outputs that have arrived since, and adds the others to ``awaited``.
     """

@@ -147,7 +147,7 @@ class Queue:
         options = task._options() if task._failure_limit is None else task._failure_limit.apply(task._options())
         if planned is not None:
             options = planned.apply(options)
-            inputs += _files.overlaid(producers, awaited)
+            inputs += _files.merged_outputs(producers, awaited)
         task._depth = max((step + 1 for *_, step in awaited), default=0)
         self._mailbox.post(task, options, (task.words, inputs, _files.landings(task.outputs, ""), awaited), None, number)
         for source, _ in task.inputs:

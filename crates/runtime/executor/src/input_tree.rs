@@ -28,10 +28,9 @@ impl<'a> InputTree<'a> {
         for input in execution.inputs.iter().filter(|input| input.kind == InputKind::Archive) {
             archives.entry(&input.name).or_default().push(input);
         }
-        // `made_inputs` are outputs of other tasks. Their `overlay` field is unrelated to overlay
-        // mounts: it means that the files are merged into another input directory.
+        // `made_inputs` are outputs of other tasks.
         let has_merged_input =
-            execution.made_inputs.iter().any(|made_input| made_input.overlay.is_some());
+            execution.made_inputs.iter().any(|made_input| made_input.merge.is_some());
         // An archive named `HERE` is unpacked at the top of the sandbox, so it overlaps everything.
         if has_merged_input || archives.keys().any(|name| name.as_str() == HERE) {
             return Vec::new();
