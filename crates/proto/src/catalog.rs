@@ -133,7 +133,7 @@ pub struct Project {
     pub epoch: Epoch,
     /// Unfinished tasks that are not running.
     pub waiting: u64,
-    /// Running tasks. Masters of earlier releases report leased tasks instead.
+    /// Running tasks.
     pub running: u64,
     /// Tasks with an outcome.
     pub done: u64,

@@ -114,28 +114,12 @@ pub enum CertificateRefusal {
     /// The authority cannot sign, for example because its disk is full.
     #[error("the authority cannot sign at the moment")]
     Failed,
+    /// The name that a joining person has chosen is taken or reserved.
+    #[error(
+        "a person who joins may not get a certificate for the name {0}, which is taken or reserved: choose another with --name"
+    )]
+    NameTaken(String),
 }
-
-impl CertificateRefusal {
-    /// Returns the refusal for a name that is taken or reserved. It reuses `NotAllowed`, so that
-    /// earlier releases can decode and print it.
-    pub fn name_taken(name: &str) -> CertificateRefusal {
-        CertificateRefusal::NotAllowed {
-            holder: JOINING_USER_LABEL.to_owned(),
-            wanted: format!(
-                "the name {name}, which is taken or reserved: choose another with --name"
-            ),
-        }
-    }
-
-    /// Whether the request was refused because the name is taken or reserved.
-    pub fn is_name_taken(&self) -> bool {
-        matches!(self, CertificateRefusal::NotAllowed { holder, .. } if holder == JOINING_USER_LABEL)
-    }
-}
-
-/// The `holder` that identifies a `name_taken` refusal.
-const JOINING_USER_LABEL: &str = "a person who joins";
 
 /// Asks a peer whether its list of trusted and revoked keys differs from the sender's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -357,7 +341,8 @@ pub fn person_of(member: &Peer) -> Option<&str> {
 /// Gives a project's owner full rights within that project. If `peer` is the submitter named
 /// `owner`, returns the same person with the `User` role. Returns `None` for all other peers.
 pub fn as_project_owner(peer: &Peer, owner: Option<&str>) -> Option<Peer> {
-    // Exclude the reserved name `OWNER`, because earlier releases let anyone join under it.
+    // Exclude the reserved name `OWNER`, because a stored certificate of an invited person may have
+    // it.
     let is_owner = peer.role == Role::Submitter
         && peer.name != crate::served_people::OWNER
         && owner == Some(&peer.name);

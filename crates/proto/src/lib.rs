@@ -54,10 +54,10 @@
 //!   the rights of the project's owner.
 //! - A state machine's *driver* turns network, disk and timer events into inputs, and performs the
 //!   outputs. A *turn* is a batch of inputs followed by a tick.
-//! - The *kind* of a frame or journal record is its type, and its *schema* numbers the format of
-//!   its payload. The wire *version* applies to a whole connection. An *LSN* (log sequence number)
-//!   is the position of a journal record. A value's *weight* is an upper bound on its encoded size
-//!   in bytes.
+//! - The *kind* of a frame or journal record is its type, and a record's *schema* numbers the
+//!   format of its payload. The wire *version* applies to a whole connection. An *LSN* (log
+//!   sequence number) is the position of a journal record. A value's *weight* is an upper bound on
+//!   its encoded size in bytes.
 //! - A label such as "guarantee M7", or the prefix `m7_` of a test, refers to
 //!   `docs/reference/guarantees.md`.
 //!
@@ -72,8 +72,7 @@
 //! - Failure messages: `text/failure_text.rs`.
 //! - Why a task waits: the type is in `reason/wait.rs`, and the message in `text/wait_text.rs`.
 //! - Notes, warnings and lines of `muster explain`: `reason.rs` says how to add one. The messages
-//!   are in `text/note_text.rs` and `text/explanation_text.rs`. Keep the phrases listed in
-//!   `reason/phrases.rs`, because clients recognise plain-text messages by them.
+//!   are in `text/note_text.rs` and `text/explanation_text.rs`.
 //! - The data of `muster status`: `StatusReply` in `wire/status.rs`.
 //! - The lines of the event log: `logs/event.rs` and `logs/task_record.rs`.
 //! - Files and limits in a result: `outcome/files.rs` and `outcome/lower_limit.rs`, encoded by
@@ -92,7 +91,8 @@
 //!    `crates/master/src/router/inputs.rs`, `crates/foreman/src/routing.rs` or
 //!    `crates/worker/src/lib.rs`.
 //!
-//! Never change a released payload. Add a tagged field instead.
+//! A release that changes any payload needs a new wire version. Tasks and results are also stored
+//! in journals, so they can only gain tagged fields.
 
 pub mod allocation;
 pub mod batch;

@@ -22,8 +22,8 @@ pub const PART_BYTES_MAX: usize = 255;
 /// Maximum bytes in all words of a command: the program and its arguments. This exceeds Linux's
 /// usual limit of 2 MiB, because a shell can read a longer command from a file.
 pub const WORDS_BYTES_MAX: usize = 4 << 20;
-/// Maximum bytes in one argument on Linux, including its NUL. Task lists and wire version 9 apply
-/// this limit to the whole command line.
+/// Maximum bytes in one argument on Linux, including its NUL. Task lists apply this limit to the
+/// whole command line.
 pub const WORD_BYTES_MAX: usize = 128 << 10;
 /// Maximum bytes in the name or value of an environment variable, or in a human-readable message.
 pub const TEXT_BYTES_MAX: usize = 32 << 10;
@@ -65,7 +65,7 @@ pub const TAIL_BYTES_MAX: usize = 4 << 10;
 /// Maximum number of killed processes that a result names.
 pub const KILLED_PROCESSES_MAX: usize = 4;
 /// A task is killed if its stdout or stderr exceeds this size and the disk has less than this size
-/// free. Workers of earlier releases kill the task regardless of free space.
+/// free.
 pub const STREAM_BYTES_MAX: u64 = 1 << 30;
 /// An attempt fails if its outputs exceed this size.
 pub const OUTPUT_BYTES_MAX: u64 = 1 << 40;
@@ -103,8 +103,7 @@ pub const FRAME_BYTES_MAX: usize = 1 << 20;
 /// Maximum bytes in a batch of tasks or in one report. Leaves space for the rest of the frame.
 pub const BODY_BYTES_MAX: usize = FRAME_BYTES_MAX - (64 << 10);
 /// Maximum encoded size of a task, including its template and the predecessors' outputs that it
-/// lists. Fits one journal record. A task larger than [`BODY_BYTES_MAX`] is sent in its own frame
-/// and needs wire version 10.
+/// lists. Fits one journal record. A task larger than [`BODY_BYTES_MAX`] is sent in its own frame.
 pub const TASK_BYTES_MAX: usize = 15 << 20;
 /// Maximum bytes in a frame that carries tasks.
 pub const TASK_FRAME_BYTES_MAX: usize = TASK_BYTES_MAX + FRAME_BYTES_MAX;
@@ -128,8 +127,6 @@ pub const COUNTED_WORKERS_MAX: usize = 128;
 pub const WORKER_SAMPLES_MAX: usize = 32;
 /// Maximum number of pool status notes in a frame.
 pub const POOL_NOTES_MAX: usize = 32;
-/// Maximum bytes in one pool status note.
-pub const POOL_NOTE_BYTES_MAX: usize = 1 << 10;
 /// Maximum bytes in a task's required features, as reported to the pools that start workers for it.
 pub const FEATURES_BYTES_MAX: usize = 1 << 10;
 /// Maximum total bytes of worker features in an offer.
@@ -335,7 +332,7 @@ pub const BUSIEST_MAX: usize = 8;
 /// Maximum number of status notes that a foreman forwards to its parents. A few suffice, because
 /// notes list only current problems.
 pub const NOTES_PER_SITE_MAX: usize = 8;
-/// Maximum number of foremen's notes in one status: 64 KiB at [`EXPLAINED_BYTES_MAX`] each.
+/// Maximum number of foremen's notes in one status: 256 KiB at [`KIND_BYTES_MAX`] each.
 pub const NOTES_MAX: usize = 64;
 /// How long a parent waits for foremen to answer a fan-out request. Short, because a user is
 /// waiting.
@@ -344,11 +341,9 @@ pub const FAN_OUT_TIMEOUT: Span = Span::millis(500);
 pub const EXPLAINED_MAX: usize = 512;
 /// Maximum bytes in one sentence of an explanation, so that the whole answer fits a frame.
 pub const EXPLAINED_BYTES_MAX: usize = 1 << 10;
-/// Maximum bytes in the kind of a status or `muster explain` message: the structured value that
-/// accompanies its text. If the kind is larger, only the message's text is sent.
+/// Maximum bytes in the typed value of a status or `muster explain` message. If the value is larger,
+/// the text of the message is sent instead.
 pub const KIND_BYTES_MAX: usize = 4 << 10;
-/// Maximum total bytes in the kinds of one list of messages, so that the list fits a frame.
-pub const KINDS_BYTES_MAX: usize = 128 << 10;
 
 // The catalog: a Raft-replicated directory. Its entries, such as projects, sites and settings, are
 // called items.

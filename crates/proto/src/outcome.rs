@@ -87,8 +87,7 @@ pub struct RunResult {
     /// A checksum that tells the master which results of the task's predecessors the attempt is
     /// based on. Set only if the task was leased ahead.
     pub basis: Basis,
-    /// Whether the task asked for Bash and its shell command did run in Bash. Earlier releases use
-    /// `sh`.
+    /// Whether the task asked for Bash and its shell command did run in Bash.
     pub ran_in_bash: bool,
     /// The names of some processes that still ran when the task ended, and were killed.
     pub killed_processes: ThinVec<String>,

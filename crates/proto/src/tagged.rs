@@ -1,4 +1,4 @@
-//! Tagged fields, which let a wire or journal type gain a field without a new format version.
+//! Tagged fields, which let a stored type gain a field without a new format version.
 //!
 //! The encoding is the type's fixed fields in postcard, followed by a list of
 //! `(name, is_required, bytes)`. The list omits fields that have their default value. A reader
@@ -15,17 +15,13 @@ use crate::wire::bounded_decoder;
 /// Implements `Serialize` and `Deserialize` for a struct. Each of its fields must be listed as
 /// `fixed`, `required` or `ignorable`. The tests below have examples.
 ///
-/// `fixed` fields must not change once released. A new field is `required` if a reader that dropped
-/// it would give a wrong result, and otherwise `ignorable`. The Rust field name is also the encoded
-/// name.
+/// `fixed` fields must not change once they have been stored. A new field is `required` if a reader
+/// that dropped it would give a wrong result, and otherwise `ignorable`. The Rust field name is
+/// also the encoded name.
 ///
 /// # Options
 /// `retired` lists names that stored values may contain, but that have no meaning. The reader skips
 /// them even if they are marked as required.
-///
-/// A status message (`Sentence`) has a text and a machine-readable kind, but encodes only its text.
-/// If the field `notes` is a list of such messages, `kinds: note_kinds of notes` also sends their
-/// [`Kinds`](crate::reason::Kinds), in an extra ignorable field `note_kinds`. JSON omits it.
 ///
 /// `field + [a, b] via module` encodes the three fields `field`, `a` and `b` as one fixed field.
 /// `module::join` combines them for encoding, and `module::split` returns a struct with the
@@ -41,7 +37,6 @@ macro_rules! tagged_fields {
         required: [$($required:ident),* $(,)?],
         ignorable: [$($ignorable:ident),* $(,)?]
         $(, retired: [$($retired:ident),*])?
-        $(, kinds: $kinds:ident of $sentences:ident)?
         $(, json: $json:ty)? $(,)?
     }) => {
         #[allow(unused_imports, unused_mut, clippy::match_single_binding, reason = "some types have no tagged field yet")]
@@ -92,8 +87,7 @@ macro_rules! tagged_fields {
                     $($(let $fixed = &$codec::join($fixed, $($joined),*);)?)*
                     let fields = Fields::default()
                         $(.with(stringify!($required), true, $required))*
-                        $(.with(stringify!($ignorable), false, $ignorable))*
-                        $(.with(stringify!($kinds), false, &$crate::reason::Kinds::of(&self.$sentences)))?;
+                        $(.with(stringify!($ignorable), false, $ignorable))*;
                     let mut tuple = serializer.serialize_tuple(LENGTH)?;
                     $(tuple.serialize_element($fixed)?;)*
                     tuple.serialize_element(&fields)?;
@@ -131,9 +125,6 @@ macro_rules! tagged_fields {
                         match field.name {
                             $(stringify!($required) => value.$required = field.read::<_, A::Error>()?,)*
                             $(stringify!($ignorable) => value.$ignorable = field.read::<_, A::Error>()?,)*
-                            $(stringify!($kinds) => field
-                                .read::<$crate::reason::Kinds, A::Error>()?
-                                .apply_to(&mut value.$sentences),)?
                             $($(stringify!($retired) => {})*)?
                             _ => field.skip::<A::Error>()?,
                         }

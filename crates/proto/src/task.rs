@@ -107,8 +107,7 @@ pub struct Template {
     /// The counted resources, such as licences, that each task occupies. Some of them belong to the
     /// whole project and not to a worker; the master removes those from this set.
     pub counted: Counted,
-    /// The share of a single GPU that each task uses, in thousandths; 0 for exclusive GPUs. Earlier
-    /// releases give the task the whole device.
+    /// The share of a single GPU that each task uses, in thousandths; 0 for exclusive GPUs.
     pub gpu_share_milli: u32,
     /// Whether the tasks change something other than their outputs. If so, neither they nor their
     /// dependents are leased ahead.

@@ -1,14 +1,12 @@
 //! The frames that are exchanged on a control connection.
 //!
-//! A frame is `length u32 | kind u16 | schema u16 | payload`. The header is little-endian, the
-//! payload is encoded with postcard, and `length` counts only the payload. `kind` is the frame's
-//! type, and `schema` numbers the payload formats of that kind: a released format never changes, so
-//! a new format gets the next number.
+//! A frame is `length u32 | kind u16 | marker u16 | payload`. The header is little-endian, and its
+//! marker is always 1. The payload is encoded with postcard, and `length` counts only the payload.
 //!
 //! Each side first sends `Hello`, and refuses a peer of another protocol version.
 //!
 //! The decoder treats its input as untrusted. It returns a [`WireError`] for a payload longer than
-//! `limits::FRAME_BYTES_MAX`, an unknown kind or schema, trailing bytes, a list longer than
+//! `limits::FRAME_BYTES_MAX`, an unknown kind, trailing bytes, a list longer than
 //! `limits::BATCH_MAX`, or an overlong string. No input makes it panic or allocate more than a
 //! small multiple of the payload.
 
@@ -122,11 +120,11 @@ pub enum CloseCode {
     Leaving = 7,
     /// There are too many links.
     Full = 8,
-    /// Another process of this name is connected. Since version 3.
+    /// Another process of this name is connected.
     NameTaken = 9,
-    /// The peer's key is revoked. Since version 5.
+    /// The peer's key is revoked.
     Revoked = 10,
-    /// Another process is running with a copy of the peer's state. Since version 5.
+    /// Another process is running with a copy of the peer's state.
     OtherCopy = 11,
     /// The peer's invitation does not hold for this project or site.
     NotInvited = 12,

@@ -156,8 +156,6 @@ pub struct Worker {
     /// Whether the worker finishes its attempts and takes no others, in order to change its parent.
     is_changing_parent: bool,
     is_stalled: bool,
-    /// The tasks that were given back to the parent during the current disk stall.
-    returned_in_stall: BTreeSet<TaskKey>,
     /// The masters that have been this worker's parent, used to detect a recreated project.
     direct_masters: replaced_project::DirectMasters,
     /// How well this worker shields private keys from tasks, as reported to its parent.
@@ -212,7 +210,6 @@ impl Worker {
             input_bytes_max: None,
             is_changing_parent: false,
             is_stalled: false,
-            returned_in_stall: BTreeSet::new(),
             direct_masters: replaced_project::DirectMasters::default(),
             protection: None,
             search_paths_hash: 0,

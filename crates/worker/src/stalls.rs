@@ -19,26 +19,20 @@ impl Worker {
             && was_stalled != self.is_stalled
         {
             self.send_offer(link, out);
-            self.returned_in_stall.clear();
             self.return_if_stalled(out);
         }
     }
 
     /// During a stall, gives unstarted attempts back to the parent. This includes assignments that
     /// were in flight when the stall was reported.
-    ///
-    /// Each task is given back only once, because a parent from an older release would keep
-    /// resending it.
     pub(crate) fn return_if_stalled(&mut self, out: &mut Vec<Effect>) {
         if !self.is_stalled {
             return;
         }
         let unstarted = self.attempts.iter().filter(|(_, attempt)| !attempt.has_started());
         for attempt in Vec::from_iter(unstarted.map(|(key, attempt)| attempt.id(*key))) {
-            if self.returned_in_stall.insert(attempt.key) {
-                self.drop_attempt(attempt.key, out);
-                self.report(attempt, AttemptEnd::Lost(Loss::Returned));
-            }
+            self.drop_attempt(attempt.key, out);
+            self.report(attempt, AttemptEnd::Lost(Loss::Returned));
         }
     }
 }

@@ -236,7 +236,6 @@ fn a_nested_site_has_its_own_workers_and_is_named_when_it_is_silent() {
 
     let listed = observer.run("workers --project p --site lab --json").json();
     assert_eq!(listed["workers"][0]["release"], env!("CARGO_PKG_VERSION"));
-    assert_eq!(listed["workers"][0]["wire_version"], muster_proto::wire::VERSIONS.1);
 
     federation.lab.signal(Signal::STOP);
 

@@ -52,13 +52,13 @@ impl BacklogReports {
     /// no core is free. If those tasks finish quickly, the next report says "4 free cores" again.
     /// It must be sent even though it equals the previous report.
     pub fn note_assignment(&mut self, master: MasterId, link: LinkId) {
-        if self.last_sent.get(&(master, link)).is_some_and(|sent| sent.free_cores > 0) {
+        if self.last_sent.get(&(master, link)).is_some_and(Backlog::has_free_cores) {
             self.last_sent.remove(&(master, link));
         }
     }
 
     fn may_have_changed(&self, leases: &SiteLeases, parents: &ParentLinks) -> bool {
-        let is_empty = |sent: &Backlog| sent.tasks.is_empty() && sent.free_cores == 0;
+        let is_empty = |sent: &Backlog| sent.tasks.is_empty() && !sent.has_free_cores();
         leases.sched.counts().ready > 0
             || leases.sched.may_have_unstarted()
             || leases.sched.may_have_free_cores()
@@ -72,10 +72,6 @@ impl BacklogReports {
         let (mut free, unfit_classes) = leases.sched.free_shapes(leases.classes.values().copied());
         subtract_staging(leases, &mut free);
         let shapes = free.largest();
-        let cores =
-            shapes.iter().map(|shape| shape.cores_milli.saturating_mul(shape.workers.into()));
-        let free_cores =
-            u32::try_from(cores.fold(0, u64::saturating_add).div_ceil(1_000)).unwrap_or(u32::MAX);
         let mut waiting = leases.sched.backlog(RECALLED_MAX);
         for key in parked_tasks(leases) {
             waiting.entry(key.master).or_default().push(key);
@@ -94,11 +90,10 @@ impl BacklogReports {
                 .map(|((_, template), _)| *template);
             let frame = Backlog {
                 master,
-                free_cores,
-                startable: Some(Startable {
+                startable: Startable {
                     shapes: shapes.clone(),
                     unfit: templates.take(RECALLED_MAX).collect(),
-                }),
+                },
                 tasks: keys.iter().take(RECALLED_MAX).map(|key| key.task).collect(),
             };
             if previous_reports.remove(&(master, link)).as_ref() != Some(&frame) {
@@ -113,7 +108,10 @@ impl SiteLeases {
     /// Passes a child foreman's backlog report on to the scheduler.
     pub fn set_backlog(&mut self, child: ChildId, frame: &Backlog) {
         let unfit_classes = frame
-            .unfit_templates()
+            .startable
+            .unfit
+            .iter()
+            .copied()
             .filter_map(|template| self.classes.get(&(frame.master, template)));
         self.sched.set_backlog(child, frame, &Vec::from_iter(unfit_classes.copied()));
     }

@@ -31,8 +31,7 @@ pub(crate) struct KnownMaster {
 }
 
 /// Adds a template. If its id already names a different template, drops all references to the old
-/// template. Ids can repeat because an older master (protocol version 8) reuses them after a
-/// restart.
+/// template. Ids can repeat if two masters have started from copies of one state.
 pub(crate) fn add_template(
     now: Time,
     leases: &mut SiteLeases,

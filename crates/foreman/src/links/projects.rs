@@ -49,8 +49,8 @@ pub(crate) fn send_projects(spool: &Spool, link: LinkId, out: &mut Vec<Effect>) 
     out.extend(known_projects(spool).into_iter().map(|project| send_now(link, project)));
 }
 
-/// Returns the name of a master's project. Returns `None` if the parent is an older foreman
-/// (protocol version 8), which does not relay the name.
+/// Returns the name of a master's project. Returns `None` if the parent is a foreman that has not
+/// relayed the name.
 pub(crate) fn project_of(spool: &Spool, master: MasterId) -> Option<&str> {
     let announced_name = spool.projects.get(&master).map(|project| &project.name);
     let parent = spool.parent_by_master.get(&master).filter(|peer| peer.role == Role::Master);

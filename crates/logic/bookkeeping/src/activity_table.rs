@@ -1,7 +1,6 @@
 //! Tracks what each child reports that it is running, for status output and worker lists.
 //!
 //! Leases do not show how many tasks are running, because a child holds more tasks than it runs.
-//! Leases serve as an estimate only for children on an earlier release, which send no reports.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +39,6 @@ struct ChildActivity {
     host: String,
     resources: Resources,
     is_draining: bool,
-    wire_version: u16,
     exits_at: Option<Time>,
     /// The child's last report and its arrival time.
     report: Option<(Activity, Time)>,
@@ -59,7 +57,6 @@ impl ActivityTable {
             host: String::new(),
             resources: Resources::default(),
             is_draining: false,
-            wire_version: 0,
             exits_at: None,
             report: None,
         };
@@ -78,12 +75,11 @@ impl ActivityTable {
         self.paused_pools.remove(&link);
     }
 
-    /// Records a child's host, wire version and resources from its offer, the message in which it
-    /// says what it can run. A child that offers nothing is draining.
+    /// Records a child's host and resources from its offer, the message in which it says what it
+    /// can run. A child that offers nothing is draining.
     pub fn set_offer(&mut self, link: LinkId, offer: &Offer) {
         if let Some(child) = self.children.get_mut(&link) {
             child.host.clone_from(&offer.host);
-            child.wire_version = muster_proto::wire::VERSIONS.1;
             child.is_draining = offer.shapes.is_empty();
             child.resources = offer.shapes.first().map_or(child.resources, |(shape, _)| *shape);
         }
@@ -144,12 +140,6 @@ impl ActivityTable {
         notes.take(muster_proto::limits::STALLED_DISKS_MAX)
     }
 
-    /// Whether the child at `link` reports its activity.
-    pub fn is_reporting(&self, link: LinkId) -> bool {
-        let child = self.children.get(&link);
-        child.is_some_and(|child| child.report.is_some())
-    }
-
     /// Returns a summary for each site, sorted by name. Costs O(children + running tasks).
     pub fn sites(&self, children: &ChildRegistry, sched: &Scheduler) -> Vec<SiteActivity> {
         let mut sites = BTreeMap::new();
@@ -179,7 +169,7 @@ impl ActivityTable {
                         add_site(self.site_summary(&mut sites, &reported.site), reported);
                     }
                 }
-                None => add_estimate(site, child, sched),
+                None => {}
             }
         }
         for (child, _) in children.disconnected() {
@@ -228,30 +218,17 @@ impl ActivityTable {
             .filter(|(key, _)| Some(*key) > after)
             .collect();
         workers.sort_unstable_by_key(|(key, _)| *key);
-        let mut page = WorkerPage::of(workers.into_iter().map(|((site, name, foreman), child)| {
+        let page = WorkerPage::of(workers.into_iter().map(|((site, name, foreman), child)| {
             let [site, name, foreman] = [site, name, foreman].map(str::to_owned);
-            WorkerInfo {
-                key: WorkerKey { site, name, foreman },
-                ..child.describe(now, master, sched)
-            }
+            WorkerInfo { key: WorkerKey { site, name, foreman }, ..child.describe(now, master) }
         }));
-        let legacy_foremen = self.foremen().filter(|(_, child)| child.report.is_none());
-        page.notes.extend(legacy_foremen.map(|(_, child)| {
-            let foreman = child.peer.clone();
-            NoteKind::ListsNoWorkers { foreman }.into()
-        }));
-        let reporting = self.foremen().filter(|(_, child)| child.report.is_some());
-        let foremen = reporting.map(|(link, child)| {
+        let foremen = self.children.iter().filter(|(_, child)| child.peer.role == Role::Foreman);
+        let foremen = foremen.map(|(link, child)| {
             let leases = sched.leases_of(child.child);
             let master_leases = leases.filter(|key| after.is_none() && Some(key.master) == master);
             (*link, master_leases.map(|key| key.task).collect())
         });
         KnownWorkers { page, foremen: foremen.collect() }
-    }
-
-    fn foremen(&self) -> impl Iterator<Item = (&LinkId, &ChildActivity)> {
-        let children = self.children.iter();
-        children.filter(|(_, child)| child.peer.role == Role::Foreman)
     }
 
     fn site_of<'a>(&'a self, peer: &'a Peer) -> &'a str {
@@ -284,13 +261,12 @@ impl ActivityTable {
 
 impl ChildActivity {
     /// Describes a worker. The caller fills in the key.
-    fn describe(&self, now: Time, master: Option<MasterId>, sched: &Scheduler) -> WorkerInfo {
-        let estimate;
+    fn describe(&self, now: Time, master: Option<MasterId>) -> WorkerInfo {
+        let idle = WorkerActivity::default();
         let (worker, age) = if let Some((Activity::Worker(worker), reported_at)) = &self.report {
             (worker, now.since(*reported_at))
         } else {
-            estimate = self.estimate(sched);
-            (&estimate, Span::ZERO)
+            (&idle, Span::ZERO)
         };
         let (master_tasks, others): (Vec<&ActiveTask>, Vec<_>) =
             (worker.tasks.iter()).partition(|task| Some(task.key.master) == master);
@@ -308,22 +284,8 @@ impl ChildActivity {
             tasks: tasks.collect(),
             other_tasks: others.iter().filter(|task| task.run_time.is_some()).count() as u32,
             is_draining: self.is_draining,
-            is_estimate: self.report.is_none(),
             release: worker.release.clone(),
-            wire_version: self.wire_version,
         }
-    }
-
-    /// Estimates the activity of a child that sends no reports. Assumes that the child runs as many
-    /// of its leased tasks as fit in its slots.
-    fn estimate(&self, sched: &Scheduler) -> WorkerActivity {
-        let running = sched.running_at(self.child).into_iter();
-        let tasks = running.map(|key| ActiveTask {
-            key,
-            run_time: Some(Span::ZERO),
-            cores_milli: sched.cores_milli_of(key),
-        });
-        WorkerActivity { tasks: tasks.collect(), ..WorkerActivity::default() }
     }
 }
 
@@ -342,17 +304,6 @@ fn add_worker(site: &mut SiteActivity, worker: &WorkerActivity) {
     }
 }
 
-fn add_estimate(site: &mut SiteActivity, child: &ChildActivity, sched: &Scheduler) {
-    if child.peer.role == Role::Foreman {
-        let cores_milli = u64::from(sched.slot_count(child.child)) * 1_000;
-        site.cores_milli = site.cores_milli.saturating_add(cores_milli);
-    }
-    // Mark the site as estimated only if the child has leases. Otherwise every new child would set
-    // the mark until its first report arrives.
-    site.is_estimate |= sched.lease_count(child.child) > 0;
-    add_worker(site, &child.estimate(sched));
-}
-
 fn add_site(site: &mut SiteActivity, reported: &SiteActivity) {
     if !reported.parent_site.is_empty() {
         site.parent_site.clone_from(&reported.parent_site);
@@ -363,7 +314,6 @@ fn add_site(site: &mut SiteActivity, reported: &SiteActivity) {
     site.gpus_milli = site.gpus_milli.saturating_add(reported.gpus_milli);
     site.used_gpus_milli = site.used_gpus_milli.saturating_add(reported.used_gpus_milli);
     site.is_silent |= reported.is_silent;
-    site.is_estimate |= reported.is_estimate;
     add_paused(site, &reported.paused_pools);
     for (master, load) in &reported.loads {
         site.load_mut(*master).add(load);

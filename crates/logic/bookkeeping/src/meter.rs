@@ -68,7 +68,7 @@ impl Meter {
     /// Applies a worker's activity report, and charges the attempts that are no longer listed.
     ///
     /// The report lists an attempt in `tasks` while it runs, and in `costs` until its result is
-    /// acknowledged. Workers on earlier releases report no costs, so `cost_of` supplies them.
+    /// acknowledged. `cost_of` supplies a cost that did not fit into the report.
     pub fn note_activity(
         &mut self,
         now: Time,

@@ -153,7 +153,7 @@ pub(crate) fn finalize_checkpoint(
         .filter(|(template, _)| template.batch_job.is_none())
         .and_then(|(_, open_task)| open_task.body.checkpoint());
     // Skip a checkpoint without a `layout`. It holds no snapshot, for example because it was built
-    // from the outputs that an older release reported (see `next_checkpoint`).
+    // from an attempt's outputs (see `next_checkpoint`).
     let Some(saved) = saved.filter(|checkpoint| checkpoint.layout.is_some()) else {
         return false;
     };
@@ -225,10 +225,9 @@ fn next_checkpoint(
     let previous = open_task.body.checkpoint().cloned().unwrap_or_default();
     let wall = run_result.measured.wall;
     if run_result.interruption.is_none() {
-        // The result came through a peer with version 8 of the wire protocol, which reports no
-        // snapshot. Build the checkpoint from the outputs instead, and count any new file as
-        // progress. A task that runs in place returns no files in that version, so always assume
-        // that it has made progress.
+        // The result has no snapshot. Build the checkpoint from the outputs instead, and count any
+        // new file as progress. A task that runs in place returns no files, so always assume that
+        // it has made progress.
         let mut next = previous.clone();
         next.merge(&Vec::from_iter(run_result.outputs.iter().map(ReturnedFile::to_input)));
         let has_new_file = next.files.iter().any(|file| {
@@ -251,8 +250,8 @@ fn newer_checkpoint<'a>(open_task: &OpenTask, run_result: &'a RunResult) -> Opti
     run_result.checkpoint().filter(|new| new.run_time > open_task.body.saved_time())
 }
 
-/// Returns a task's declared checkpoint files. Version 8 of the wire protocol declares them as
-/// outputs to return on failure.
+/// Returns a task's declared checkpoint files. They include the outputs that are returned on
+/// failure.
 fn declared_checkpoint_files<'a>(
     template: &'a Template,
     open_task: &'a OpenTask,

@@ -194,7 +194,8 @@ impl Queues {
         let variants = &mut self.variants;
         let tasks = &mut leases.tasks;
         self.second_tries.cap_request(state, workers, variants, tasks, task);
-        variants.for_task(state, tasks, task)
+        let origin = state.open.get(&task)?.template;
+        Some(tasks.variant_of(task).unwrap_or(origin))
     }
 
     /// Plans a second try with more of the resource that an attempt lacked. Returns the history

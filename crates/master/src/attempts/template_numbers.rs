@@ -13,7 +13,7 @@ pub(crate) struct TemplateNumbers(pub u32);
 impl TemplateNumbers {
     /// Advances by `count` numbers, wrapping around to 0.
     pub fn skip(&mut self, count: u64) {
-        self.0 = ((u64::from(self.0) + count) % NUMBER_LIMIT) as u32;
+        self.0 = (u64::from(self.0) + count) as u32;
     }
 
     /// Returns the next number that is not in use.
@@ -31,6 +31,3 @@ impl TemplateNumbers {
 /// A reserved number. The scheduler uses it to group all tasks that have no concurrency or rate
 /// limit.
 const NO_TEMPLATE: TemplateId = TemplateId(0);
-/// The counter wraps at this value. It avoids the highest 2^24 numbers, because older masters (wire
-/// version 8) gave them to the templates that they derived from submitted templates.
-const NUMBER_LIMIT: u64 = (1 << 32) - (1 << 24);

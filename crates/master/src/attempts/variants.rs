@@ -15,11 +15,10 @@ use muster_proto::features::{PROCESSOR, suffice};
 use muster_proto::fit::TimeNeed;
 use muster_proto::outcome::RunResult;
 use muster_proto::task::Template;
-use muster_proto::{Resources, TaskId, TemplateId};
+use muster_proto::{Resources, TemplateId};
 use muster_sched::Scheduler;
 
 use crate::attempts::allocation::CategoryUsage;
-use crate::attempts::live_tasks::LiveTasks;
 use crate::attempts::template_numbers::TemplateNumbers;
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
@@ -109,17 +108,6 @@ impl Variants {
     /// Returns the variant for first attempts with a submitted template, or the template itself.
     pub fn for_first_attempt(&self, template: TemplateId) -> TemplateId {
         self.for_first_attempts.get(&template).copied().unwrap_or(template)
-    }
-
-    /// Returns the template or variant for the next attempt at an open task.
-    pub(super) fn for_task(
-        &mut self,
-        state: &DurableState,
-        tasks: &LiveTasks,
-        task: TaskId,
-    ) -> Option<TemplateId> {
-        let origin = state.open.get(&task)?.template;
-        Some(tasks.variant_of(task).unwrap_or(origin))
     }
 
     /// Returns a task's current settings: those of `task_variant` if it has one, or else those for

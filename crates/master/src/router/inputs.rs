@@ -153,7 +153,10 @@ impl Master {
             Frame::Backlog(frame) => {
                 if let Some(child) = leases.children.child_at(link) {
                     let unfit_classes = frame
-                        .unfit_templates()
+                        .startable
+                        .unfit
+                        .iter()
+                        .copied()
                         .filter_map(|template| self.attempts.queues.classes.get(template));
                     leases.sched.set_backlog(child, &frame, &Vec::from_iter(unfit_classes));
                 }

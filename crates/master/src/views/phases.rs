@@ -90,18 +90,14 @@ impl PhaseView<'_> {
 
     /// Returns an unfinished task's phase as far as the master knows it.
     ///
-    /// Only the worker knows whether a leased task has started. If the child that holds the task
-    /// sends activity reports, this returns `Queued` as a placeholder for the reported phase. If
-    /// the child sends none, the task is assumed to be running.
+    /// Only the worker knows whether a leased task has started. This function therefore returns
+    /// `Queued` as a placeholder for the reported phase.
     pub(crate) fn open_phase(&self, task: TaskId) -> Phase {
         match self.leases.tasks().stage_of(task) {
             Some(TaskStage::Arriving { .. }) => Phase::Staging,
             Some(TaskStage::Leased { child, .. }) => match self.leases.children.link_of(*child) {
                 None => Phase::Unreachable,
-                Some(link) if self.activity.is_some_and(|table| table.is_reporting(link)) => {
-                    Phase::Queued
-                }
-                Some(_) => Phase::Running,
+                Some(_) => Phase::Queued,
             },
             Some(TaskStage::Ready | TaskStage::Ahead { .. }) | None => {
                 if self.dependents.contains(task) { Phase::Waiting } else { Phase::Queued }

@@ -61,11 +61,6 @@ impl StatusView<'_> {
         let PhaseView { state, leases, .. } = self.phases;
         let losses = leases.counts().losses();
         let pool_notes = pool_notes(self.pools, &leases.sched);
-        // Clients recognise a pool problem by the type of its note, but a pool of another release
-        // may send only text. Repeat these notes in the reply's `pool_notes` field, so that clients
-        // still know that they are about pools.
-        let text_only_notes = pool_notes.iter().filter(|note| note.typed().is_none());
-        let text_only_notes = text_only_notes.map(Sentence::to_sent_text).collect();
         let activity = self.phases.activity_summary();
         let sites = activity.iter().flat_map(|summary| &summary.sites);
         // No site is reported as lost during recovery, because the sites have yet to reconnect.
@@ -105,7 +100,6 @@ impl StatusView<'_> {
             losses,
             links: leases.children.link_statuses(&leases.sched, is_listed).collect(),
             notes,
-            pool_notes: text_only_notes,
             idle_pools: idle_pools(self.pools).collect(),
             cache: Box::default(),
             file_names: self.file_names.of_busiest(state, &site_replies.sites).into(),

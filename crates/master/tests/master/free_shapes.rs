@@ -13,17 +13,12 @@ use crate::harness::{Harness, MASTER, template};
 fn a_task_moves_only_to_a_free_shape_that_it_fits() {
     let free = |cores_milli| {
         let shape = FreeShape { cores_milli, workers: 4, ..FreeShape::default() };
-        Some(Startable { shapes: vec![shape], unfit: Vec::new() })
+        Startable { shapes: vec![shape], unfit: Vec::new() }
     };
     // The task needs two cores. It stays if workers have one free core, and moves if they have two.
     // Neither site ever starts it, so it then moves in every round.
     assert_eq!(count_moves(free(1_000)), 0);
     assert_eq!(count_moves(free(2_000)), ROUNDS);
-}
-
-#[test]
-fn a_task_moves_at_most_once_between_foremen_that_report_no_shapes() {
-    assert_eq!(count_moves(None), 1);
 }
 
 #[test]
@@ -58,7 +53,7 @@ fn a_recalled_task_with_a_speculative_copy_continues_as_that_copy() {
 
 /// Counts how often a two-core task moves between two sites. In each round, the site that has the
 /// task reports it as waiting. Both sites report `startable` as their free shapes.
-fn count_moves(startable: Option<Startable>) -> usize {
+fn count_moves(startable: Startable) -> usize {
     let mut harness = Harness::new();
     let [mut holder, mut other] = ["north", "south"].map(|name| {
         let link = harness.connect(&samples::peer(Role::Foreman, name));
@@ -69,7 +64,7 @@ fn count_moves(startable: Option<Startable>) -> usize {
     let mut two_core_template = template(0);
     two_core_template.resources = Resources::cores(2);
     harness.submit_tasks(two_core_template, 1);
-    let empty_backlog = Backlog { master: MASTER, free_cores: 4, tasks: Vec::new(), startable };
+    let empty_backlog = Backlog { master: MASTER, tasks: Vec::new(), startable };
     for moves in 0..ROUNDS {
         let attempt = harness.take_assigned(holder)[0];
         let tasks = vec![attempt.0];

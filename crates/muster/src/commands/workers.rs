@@ -79,7 +79,7 @@ fn worker_json(worker: &WorkerInfo) -> Json {
         json!({
             "task": task.task.0,
             "phase": task.run_time.map_or("staging", |_| "running"),
-            "seconds": task.run_time.filter(|_| !worker.is_estimate).map(|time| time.as_secs_f64()),
+            "seconds": task.run_time.map(|time| time.as_secs_f64()),
         })
     });
     json!({
@@ -90,15 +90,13 @@ fn worker_json(worker: &WorkerInfo) -> Json {
         "pool": pool_of_worker(&worker.key.name),
         "batch_job": non_empty(&worker.batch_job),
         "resources": resources_json(&worker.shape),
-        "used": (!worker.is_estimate).then(|| resources_json(&worker.used)),
+        "used": resources_json(&worker.used),
         "seconds_left": worker.time_left.map(|left| left.0 / 1_000_000),
         "running": worker.running().count(),
         "tasks": tasks.collect::<Vec<_>>(),
         "tasks_of_other_projects": worker.other_tasks,
         "is_leaving": worker.is_draining,
-        "is_estimate": worker.is_estimate,
         "release": non_empty(&worker.release),
-        "wire_version": (worker.wire_version != 0).then_some(worker.wire_version),
     })
 }
 

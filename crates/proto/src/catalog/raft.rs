@@ -106,7 +106,7 @@ pub enum MessageBody {
         /// The id of the read.
         context: Vec<u8>,
     },
-    /// A client's request that a follower passes on to the leader. Since wire version 10.
+    /// A client's request that a follower passes on to the leader.
     Forward {
         /// An id that the follower chooses to match the response to the request.
         number: u64,

@@ -1,20 +1,15 @@
 //! The lines that `muster explain` prints: a task's history and current state, and a file's
 //! locations.
-//!
-//! A line is sent as a `Sentence<Explanation>`. It normally holds the typed value, but a line from
-//! another release may be only text, which `phrases` then interprets.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Note, Sentence, Wait, WaitCause};
 use crate::outcome::{Failure, Loss, MixedInput, Outcome, OutcomeKind, Resource};
-use crate::reason::phrases;
 use crate::text::explanation_text::describe_loss;
 use crate::wire::JobEnd;
 use crate::{AttemptNo, Peer, Resources, Span, TaskId};
 
-/// A line about a task or a file. Append new variants, because their order is part of the wire
-/// format.
+/// A line about a task or a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Explanation {
@@ -49,7 +44,7 @@ pub enum Explanation {
     Note(Note),
 }
 
-/// Where a task is, or why it waits. New variants must be appended.
+/// Where a task is, or why it waits.
 ///
 /// A `child` is `None` if it has left.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,8 +75,7 @@ pub enum CurrentState {
     Storing(crate::task::DataPlace, Option<crate::wire::WriteFailure>),
 }
 
-/// An event in a task's history. `Child` identifies a worker or foreman. New variants must be
-/// appended.
+/// An event in a task's history. `Child` identifies a worker or foreman.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskEvent<Child> {
@@ -218,7 +212,8 @@ impl Sentence<Explanation> {
             Sentence::Typed(line) => {
                 matches!(&**line, Explanation::State { state, .. } if state.may_wait())
             }
-            Sentence::Text(text) => phrases::says_waiting(text),
+            // The reason is too long to be sent with its type.
+            Sentence::Text(_) => true,
         }
     }
 
@@ -230,9 +225,6 @@ impl Sentence<Explanation> {
     /// Returns whether this line says that no worker accepts a function-call task. Returns `false`
     /// if a worker pool has added a note about the wait.
     pub fn is_refused_call(&self) -> bool {
-        if let Sentence::Text(text) = self {
-            return phrases::is_refused_call(text);
-        }
         self.wait().is_some_and(|(_, wait)| {
             wait.pool_notes.is_empty()
                 && matches!(
@@ -245,9 +237,6 @@ impl Sentence<Explanation> {
 
     /// Returns a description of the cause, if this line reports a lost attempt.
     pub fn loss_text(&self) -> Option<&str> {
-        if let Sentence::Text(text) = self {
-            return phrases::loss_in(text);
-        }
         let Explanation::Event { event: TaskEvent::Lost(_, loss), .. } = self.typed()? else {
             return None;
         };

@@ -1,7 +1,4 @@
 //! The notes and warnings in status replies, worker lists and pool reports.
-//!
-//! A note is sent as a `Sentence`. That is either the typed `Note`, or only its text if the sender
-//! runs a different release.
 
 use std::mem::discriminant;
 
@@ -11,7 +8,6 @@ use super::Sentence;
 use crate::counted::Counted;
 use crate::outcome::{Failure, Loss, MixedInput};
 use crate::peer::{Peer, Role};
-use crate::reason::phrases;
 use crate::wire::JobEnd;
 use crate::{Span, TaskId};
 
@@ -23,7 +19,7 @@ pub struct Note {
     pub kind: NoteKind,
 }
 
-/// What a [`Note`] says. Append new variants, because their order is part of the wire format.
+/// What a [`Note`] says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NoteKind {
@@ -39,8 +35,6 @@ pub enum NoteKind {
     NoAnswer { foreman: Peer },
     /// `foreman` was not asked, because its link is lost.
     LinkLost { foreman: Peer },
-    /// `foreman` runs a release that cannot list its workers.
-    ListsNoWorkers { foreman: Peer },
     /// The link to `peer` is connected, but nothing has arrived for `time`.
     LinkSilent { peer: Peer, time: Span },
     /// The link to `peer` goes through TCP.
@@ -86,8 +80,6 @@ pub enum NoteKind {
     RenewalWaits { left: Span, failure: String },
     /// A certificate request from `peer` was refused.
     CertificateRefused { peer: Peer, reason: String },
-    /// The count of running tasks is an estimate. The client creates this note.
-    RunningEstimated,
     /// Tasks of one kind fail immediately at a host or site, and are no longer sent there.
     HostFails(HostFailure),
     /// `task` ran for an entire batch `job` without saving a new checkpoint. If that happens again,
@@ -222,21 +214,16 @@ impl Sentence<Note> {
 
     /// Returns the site that this note comes from or is about.
     pub fn site(&self) -> Option<&str> {
-        match self {
-            Sentence::Typed(note) => note.kind.site().or_else(|| {
-                let peer = note.origin.as_ref().or(note.kind.peer())?;
-                Some(&peer.site)
-            }),
-            Sentence::Text(text) => phrases::site_of_note(text),
-        }
+        let note = self.typed()?;
+        note.kind.site().or_else(|| {
+            let peer = note.origin.as_ref().or(note.kind.peer())?;
+            Some(&peer.site)
+        })
     }
 
     /// Whether this note states a project's share of a site, which is not a warning.
     pub fn is_share(&self) -> bool {
-        match self {
-            Sentence::Typed(note) => matches!(note.kind, NoteKind::Share { .. }),
-            Sentence::Text(text) => phrases::is_share(text),
-        }
+        self.typed().is_some_and(|note| matches!(note.kind, NoteKind::Share { .. }))
     }
 
     /// Whether this note is about a silent link to a master.
@@ -247,22 +234,17 @@ impl Sentence<Note> {
 
     /// Whether this note says that a link is connected but unresponsive.
     pub fn is_silent_link(&self) -> bool {
-        match self {
-            Sentence::Typed(note) => matches!(note.kind, NoteKind::LinkSilent { .. }),
-            Sentence::Text(text) => phrases::is_silent_link(text),
-        }
+        self.typed().is_some_and(|note| matches!(note.kind, NoteKind::LinkSilent { .. }))
     }
 
     /// Whether this note says that the given pool starts no workers.
     pub fn is_about_pool(&self, site: &str, pool: &str) -> bool {
-        match self {
-            Sentence::Typed(note) => matches!(
-                &note.kind,
+        self.typed().is_some_and(|note| {
+            matches!( &note.kind,
                 NoteKind::PoolsIdle { site: own, pools }
                     if own == site && pools.iter().any(|idle| idle.name == pool)
-            ),
-            Sentence::Text(text) => phrases::is_about_pool(text, site, pool),
-        }
+            )
+        })
     }
 
     /// Whether two notes make the same statement about the same subject, apart from numbers that
@@ -272,7 +254,7 @@ impl Sentence<Note> {
             (Some(this), Some(other)) => {
                 this.origin == other.origin && this.kind.is_like(&other.kind)
             }
-            _ => phrases::are_alike(&self.to_string(), &other.to_string()),
+            _ => self == other,
         }
     }
 }
@@ -325,7 +307,6 @@ impl NoteKind {
             | NoteKind::Quarantined { child: peer, .. }
             | NoteKind::NoAnswer { foreman: peer }
             | NoteKind::LinkLost { foreman: peer }
-            | NoteKind::ListsNoWorkers { foreman: peer }
             | NoteKind::LinkSilent { peer, .. }
             | NoteKind::LinkByTcp { peer }
             | NoteKind::LinkLossy { peer, .. }

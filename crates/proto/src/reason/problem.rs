@@ -185,13 +185,11 @@ impl NoteKind {
             NoteKind::AttemptsOverlapped { .. } => warning("attempts_overlapped"),
             NoteKind::Restarted(_)
             | NoteKind::MixedInput(_)
-            | NoteKind::RunningEstimated
             | NoteKind::ChildSilent { .. }
             | NoteKind::Quarantined { .. }
             | NoteKind::Omitted { .. }
             | NoteKind::NoAnswer { .. }
             | NoteKind::LinkLost { .. }
-            | NoteKind::ListsNoWorkers { .. }
             | NoteKind::LinkByTcp { .. }
             | NoteKind::Recomputing { .. }
             | NoteKind::Drained { .. }

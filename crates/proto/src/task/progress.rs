@@ -160,8 +160,7 @@ impl MadeInput {
             return Ok(Vec::new());
         };
         // `--input-from 1:T=300` is ambiguous: it may rename the output `T` to `300`, or refer to
-        // an output called `T=300`. If an output has the literal name, use it, so that commands
-        // written for releases without renaming keep their meaning.
+        // an output called `T=300`. If an output has the literal name, use it.
         let literal_name = RelPath::new(&format!("{}={}", output.as_str(), name.as_str())).ok();
         let literal_name = literal_name.filter(|literal_name| {
             output != name && outputs.iter().any(|file| file.name.below(literal_name).is_some())
@@ -227,8 +226,7 @@ impl Checkpoint {
         self.files.iter().chain(&self.layout).chain(&self.stdout).chain(&self.stderr)
     }
 
-    /// Adds files, replacing any with the same name. Needed for wire version 8 workers, which
-    /// return only the changed files.
+    /// Adds files, replacing any with the same name.
     pub fn merge(&mut self, saved: &[InputFile]) {
         super::replace_inputs(&mut self.files, saved);
         self.files.dedup_by(|one, other| one.kind == InputKind::Archive && one == other);

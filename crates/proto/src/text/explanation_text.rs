@@ -1,7 +1,4 @@
 //! Formats the lines that `muster explain` prints.
-//!
-//! Clients match some of these phrases, so check `reason::phrases` before
-//! rewording.
 
 use std::fmt::{self, Display, Formatter};
 

@@ -220,11 +220,7 @@ fn has_windows_line_end(line: &str) -> bool {
 
 fn describe_long_stream(name: &str, bytes: u64) -> String {
     let written = binary_bytes(bytes);
-    let limit = binary_bytes(STREAM_BYTES_MAX);
-    format!(
-        "wrote {written} to standard {name}; the limit is half of the free disk of its worker, and \
-         {limit} for earlier releases"
-    )
+    format!("wrote {written} to standard {name}; the limit is half of the free disk of its worker")
 }
 
 fn describe_archive(fault: ArchiveFault) -> &'static str {
@@ -293,8 +289,7 @@ mod tests {
     fn a_long_stream_is_named_with_its_size_and_the_limit() {
         assert_eq!(
             describe_long_stream("output", 1_200 << 20),
-            "wrote 1200 MiB to standard output; the limit is half of the free disk of its worker, \
-             and 1024 MiB for earlier releases"
+            "wrote 1200 MiB to standard output; the limit is half of the free disk of its worker"
         );
     }
 

@@ -1,7 +1,4 @@
 //! Formats the notes and warnings that `muster status` and other commands print.
-//!
-//! Clients match some of these phrases, so check `reason::phrases` before
-//! rewording.
 
 use std::fmt::{self, Display, Formatter};
 
@@ -46,10 +43,6 @@ impl Display for NoteKind {
             NoteKind::LinkLost { foreman } => {
                 write!(f, "no answer from {foreman}: its link is lost")
             }
-            NoteKind::ListsNoWorkers { foreman } => write!(
-                f,
-                "{foreman} runs an earlier release, which lists no workers; upgrade that foreman"
-            ),
             NoteKind::LinkSilent { peer, time } => write!(
                 f,
                 "{}/{}: no answer for {} s",
@@ -167,9 +160,6 @@ impl Display for NoteKind {
             NoteKind::CertificateRefused { peer, reason } => {
                 write!(f, "{peer} was refused a certificate: {reason}")
             }
-            NoteKind::RunningEstimated => f.write_str(
-                "running tasks are estimated from slots for workers and sites that run an earlier release",
-            ),
             NoteKind::HostFails(failure) => failure.fmt(f),
             NoteKind::SiteLost { site } => write_lost_site(f, site),
             NoteKind::ExcludedBySites { sites, .. } => write!(

@@ -1,16 +1,17 @@
 //! Formats the reasons why a task is waiting.
 //!
-//! Each message completes a line that starts with "t7 waits:" in `muster explain`, or with
-//! "3 tasks such as t7:" in `muster status`. Clients search the messages for certain phrases,
-//! so check `reason::phrases` before rewording.
+//! Each message completes a line that starts with "t7 waits:" in `muster explain`, or with "3 tasks
+//! such as t7:" in `muster status`.
 
 use std::fmt::{self, Display, Formatter};
 
 use super::failure_text::{binary_bytes, describe_used_job};
 use super::note_text::{RAISE_RESOURCE, describe_project_resources};
 use super::quantity::counted;
-use crate::reason::phrases::SERVER_REFUSED;
 use crate::reason::{TasksAhead, Wait, WaitCause};
+
+/// The end of the message about a function call that no connected worker accepts.
+const SERVER_REFUSED: &str = "or none can run its server, for example for lack of the right Python";
 
 impl Display for Wait {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {

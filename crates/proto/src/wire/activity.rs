@@ -10,7 +10,6 @@ use crate::limits::{ACTIVE_TASKS_MAX, NAME_BYTES_MAX, PAUSED_POOLS_MAX, SITES_LI
 use crate::peer::is_name;
 use crate::phase::PhaseCounts;
 use crate::resources::Resources;
-use crate::tagged_fields;
 use crate::time::Span;
 
 /// A child's current activity. It is sent on each new link and shortly after a change, and replaces
@@ -25,7 +24,7 @@ pub enum Activity {
 }
 
 /// A worker's current activity.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerActivity {
     /// The resources that running tasks occupy.
     pub used: Resources,
@@ -35,7 +34,7 @@ pub struct WorkerActivity {
     pub batch_job: String,
     /// The total size of the copies of input files that the worker keeps for later tasks to reuse.
     pub copies_bytes: u64,
-    /// The worker's release; empty before 0.4.0.
+    /// The worker's release.
     pub release: String,
     /// The disks that have stopped responding.
     pub stalled_disks: Vec<crate::space::StalledDisk>,
@@ -46,12 +45,6 @@ pub struct WorkerActivity {
     /// `--cores`.
     pub unoffered_cores: u32,
 }
-
-tagged_fields!(WorkerActivity {
-    fixed: [used, tasks, batch_job],
-    required: [],
-    ignorable: [copies_bytes, release, stalled_disks, costs, unoffered_cores],
-});
 
 /// A task that is running or staging at a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,7 +58,7 @@ pub struct ActiveTask {
 }
 
 /// The summary of a site, without the sites below it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteActivity {
     /// The site's name.
     pub site: String,
@@ -77,7 +70,7 @@ pub struct SiteActivity {
     pub cores_milli: u64,
     /// The cores in use by tasks of any project, in thousandths.
     pub used_cores_milli: u64,
-    /// The workers' total GPUs, in thousandths. Earlier releases report 0.
+    /// The workers' total GPUs, in thousandths.
     pub gpus_milli: u64,
     /// The GPUs in use by tasks of any project, in thousandths.
     pub used_gpus_milli: u64,
@@ -87,26 +80,7 @@ pub struct SiteActivity {
     pub paused_pools: Vec<String>,
     /// Whether the site is silent because its link is down.
     pub is_silent: bool,
-    /// Whether the number of running tasks is estimated from slots, because a worker or foreman
-    /// runs an earlier release.
-    pub is_estimate: bool,
 }
-
-tagged_fields!(SiteActivity {
-    fixed: [
-        site,
-        parent_site,
-        workers,
-        cores_milli,
-        used_cores_milli,
-        loads,
-        paused_pools,
-        is_silent,
-        is_estimate
-    ],
-    required: [],
-    ignorable: [gpus_milli, used_gpus_milli],
-});
 
 /// Counts one master's tasks at one site, excluding tasks that are only queued there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

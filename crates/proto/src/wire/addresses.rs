@@ -1,13 +1,14 @@
 //! The network addresses that a process announces to its children and clients.
 
+use serde::{Deserialize, Serialize};
+
 use super::bounds::{Bounded, is_line};
 use crate::limits::{ADDRESS_BYTES_MAX, ADDRESSES_MAX};
-use crate::tagged_fields;
 use crate::time::Span;
 
 /// Sent on each new link by the accepting side, and again when the catalog's addresses change. The
 /// IO driver handles this frame, so it never reaches a state machine.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Addresses {
     /// The receiver's IP address as the sender sees it.
     pub seen_from: String,
@@ -18,12 +19,6 @@ pub struct Addresses {
     /// The sender's clock, in milliseconds since 1970.
     pub wall_ms: u64,
 }
-
-tagged_fields!(Addresses {
-    fixed: [seen_from, catalog, round_trip, wall_ms],
-    required: [],
-    ignorable: [],
-});
 
 impl Bounded for Addresses {
     fn within(&self) -> bool {

@@ -2,8 +2,6 @@
 //! parent uses these reports to move tasks, so that no task waits while another site could run it
 //! (guarantee S1).
 
-use std::borrow::Cow;
-
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{MasterId, TaskId, TemplateId};
@@ -15,14 +13,10 @@ use crate::limits::{FREE_SHAPES_MAX, RECALLED_MAX};
 pub struct Backlog {
     /// The master that owns the tasks.
     pub master: MasterId,
-    /// The number of free cores, for older parents that do not read `startable`.
-    pub free_cores: u32,
     /// The tasks; at most `limits::RECALLED_MAX`.
     pub tasks: Vec<TaskId>,
-    /// What the site can start immediately. Serde skips it, because it is sent as a tagged field
-    /// after the payload (since wire version 12).
-    #[serde(skip)]
-    pub startable: Option<Startable>,
+    /// What the site can start immediately.
+    pub startable: Startable,
 }
 
 /// Describes which tasks a site could start immediately.
@@ -52,29 +46,14 @@ pub struct FreeShape {
 }
 
 impl Backlog {
-    /// Returns the site's free resources. Earlier releases report only free cores, which are
-    /// treated as one worker whose other resources are unlimited.
-    pub fn free_shapes(&self) -> Cow<'_, [FreeShape]> {
-        match &self.startable {
-            Some(startable) => Cow::Borrowed(&startable.shapes),
-            None => Cow::Owned(vec![FreeShape {
-                cores_milli: u64::from(self.free_cores) * 1_000,
-                gpus_milli: u64::MAX,
-                memory_bytes: u64::MAX,
-                disk_bytes: u64::MAX,
-                workers: 1,
-            }]),
-        }
-    }
-
-    /// Returns the templates whose tasks cannot use the free shapes.
-    pub fn unfit_templates(&self) -> impl Iterator<Item = TemplateId> {
-        self.startable.iter().flat_map(|startable| startable.unfit.iter().copied())
+    /// Whether the site reports any free cores.
+    pub fn has_free_cores(&self) -> bool {
+        self.startable.shapes.iter().any(|shape| shape.cores_milli > 0 && shape.workers > 0)
     }
 
     /// Whether a received report is within the protocol's limits.
     pub(super) fn is_within_limits(&self) -> bool {
-        self.tasks.len().max(self.unfit_templates().count()) <= RECALLED_MAX
-            && self.free_shapes().len() <= FREE_SHAPES_MAX
+        self.tasks.len().max(self.startable.unfit.len()) <= RECALLED_MAX
+            && self.startable.shapes.len() <= FREE_SHAPES_MAX
     }
 }

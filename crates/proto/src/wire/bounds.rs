@@ -160,7 +160,7 @@ impl<T: std::fmt::Display> Bounded for Sentence<T> {
 
 impl Bounded for StatusReply {
     fn within(&self) -> bool {
-        let texts = self.losses.iter().map(|(name, _)| name).chain(self.pool_notes.iter());
+        let texts = self.losses.iter().map(|(name, _)| name);
         let links = self.links.iter().map(|link| &link.peer);
         let sites = self.sites.iter().map(|site| &site.peer);
         let are_peers_valid = links.chain(sites).all(Bounded::within);

@@ -55,7 +55,7 @@ use crate::wire::bounded_decoder;
 /// Sent instead of a file size if the file is missing.
 pub const ABSENT: u64 = u64::MAX;
 
-/// Sent instead of a file size if the file was already pushed. Since version 9.
+/// Sent instead of a file size if the file was already pushed.
 pub const PUSHED: u64 = u64::MAX - 1;
 
 /// The size of a chunk group: the smallest part of a file that can be requested and verified.
@@ -109,10 +109,8 @@ pub enum BulkRequest {
         groups: Groups,
     },
     /// Opens a stream on which the requester uploads small files before the server asks for them.
-    /// Since version 9.
     Push,
     /// Downloads a byte range of a large file without proofs. Used between a user and a master.
-    /// Since version 10.
     Range {
         /// The file to read.
         digest: Digest,
@@ -121,14 +119,13 @@ pub enum BulkRequest {
         /// The number of requested bytes.
         bytes: u32,
     },
-    /// Offers a large file, which the server then downloads with `Range` requests. Since version
-    /// 10.
+    /// Offers a large file, which the server then downloads with `Range` requests.
     Offer(FileRef),
     /// Sets up a TCP stream. Another request follows, and its file data is sent over that stream.
     OverTcp,
-    /// Resumes an interrupted upload of a large file. Since version 12.
+    /// Resumes an interrupted upload of a large file.
     Resume(FileRef),
-    /// Asks the server to check a file that has arrived damaged. Earlier releases refuse this.
+    /// Asks the server to check a file that has arrived damaged.
     Verify(Digest),
 }
 

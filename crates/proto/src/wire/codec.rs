@@ -1,21 +1,13 @@
-//! Encodes and decodes frames.
-//!
-//! A frame is a header and a payload.
-//!
-//! A payload can end with *tagged fields*, which are named and optional (see
-//! `crate::tagged`). Some kinds of frame always have them. The other kinds get them in a `Trailer`,
-//! which is appended only when needed.
+//! Encodes and decodes frames. A frame is a header and a payload.
 
 use crate::limits::{FRAME_BYTES_MAX, TASK_FRAME_BYTES_MAX};
-use crate::reason::Kinds;
-use crate::tagged::{self, DecodeError};
-use crate::tagged_fields;
 use crate::wire::bounds::Bounded;
 use crate::wire::frames::{Frame, FrameKind};
-use crate::wire::{Answer, Explain, ExplainSubject, Startable};
 
-/// The size of a frame header, which holds the payload's length, kind and schema.
+/// The size of a frame header, which holds the payload's length and kind, and a fixed marker.
 pub const HEADER_BYTES: usize = 8;
+/// The last two bytes of every header.
+const MARKER: [u8; 2] = [1, 0];
 
 /// An error from decoding a frame.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -26,27 +18,17 @@ pub enum WireError {
         /// The length in the header.
         bytes: u32,
     },
-    /// The kind is unknown, or does not have this schema.
-    #[error("unknown frame: kind {kind}, schema {schema}")]
+    /// The kind is unknown, or the header lacks its marker.
+    #[error("unknown frame of kind {kind}")]
     Unknown {
         /// The kind in the header.
         kind: u16,
-        /// The schema in the header.
-        schema: u16,
     },
     /// The payload does not decode, or bytes are left over.
     #[error("malformed payload of kind {kind}")]
     Malformed {
         /// The kind in the header.
         kind: u16,
-    },
-    /// The frame has a required field that a later release has added.
-    #[error("a frame of kind {kind} needs a later release for its field `{name}`")]
-    UnknownField {
-        /// The kind in the header.
-        kind: u16,
-        /// The name of the field.
-        name: String,
     },
     /// A part of the frame exceeds its limit.
     #[error("a part of a frame of kind {kind} is beyond its limit")]
@@ -63,8 +45,6 @@ pub struct Header {
     pub bytes: u32,
     /// The kind of frame, which determines the payload's type.
     pub kind: FrameKind,
-    /// The schema of the payload.
-    pub schema: u16,
 }
 
 impl Header {
@@ -73,16 +53,15 @@ impl Header {
     /// # Errors
     /// Returns [`WireError::Long`] or [`WireError::Unknown`].
     pub fn read(bytes: [u8; HEADER_BYTES]) -> Result<Header, WireError> {
-        let [a, b, c, d, k0, k1, s0, s1] = bytes;
+        let [a, b, c, d, k0, k1, marker @ ..] = bytes;
         let length = u32::from_le_bytes([a, b, c, d]);
         let kind = u16::from_le_bytes([k0, k1]);
-        let schema = u16::from_le_bytes([s0, s1]);
         if length as usize > FrameKind::of(kind).map_or(FRAME_BYTES_MAX, bytes_max) {
             return Err(WireError::Long { bytes: length });
         }
         match FrameKind::of(kind) {
-            Some(kind) if kind.has_schema(schema) => Ok(Header { bytes: length, kind, schema }),
-            Some(_) | None => Err(WireError::Unknown { kind, schema }),
+            Some(kind) if marker == MARKER => Ok(Header { bytes: length, kind }),
+            Some(_) | None => Err(WireError::Unknown { kind }),
         }
     }
 }
@@ -106,7 +85,7 @@ impl Frame {
         let start = buffer.len();
         buffer.extend_from_slice(&[0; HEADER_BYTES]);
         let kind = self.kind();
-        let schema = self.encode_body(buffer);
+        self.encode_payload(buffer);
         let length = buffer.len() - start - HEADER_BYTES;
         assert!(
             length <= bytes_max(kind),
@@ -115,147 +94,21 @@ impl Frame {
         let length = u32::try_from(length).expect("the length was checked above");
         buffer[start..start + 4].copy_from_slice(&length.to_le_bytes());
         buffer[start + 4..start + 6].copy_from_slice(&(kind as u16).to_le_bytes());
-        buffer[start + 6..start + 8].copy_from_slice(&schema.to_le_bytes());
-    }
-
-    /// Appends the payload and its trailer, if it needs one. Returns the schema.
-    fn encode_body(&self, buffer: &mut Vec<u8>) -> u16 {
-        self.encode_payload(buffer);
-        if self.kind().has_tagged_fields() {
-            TAGGED_SCHEMA
-        } else if let Some(trailer) = Trailer::of(self) {
-            tagged::append(&trailer, buffer);
-            TAGGED_SCHEMA
-        } else if matches!(self, Frame::Explain(Explain { subject: ExplainSubject::Tasks(..) })) {
-            TASK_LIST_SCHEMA
-        } else {
-            PLAIN_SCHEMA
-        }
+        buffer[start + 6..start + 8].copy_from_slice(&MARKER);
     }
 
     /// Decodes the payload that followed `header`.
     ///
-    /// # Errors
-    /// Returns [`WireError::Malformed`], [`WireError::UnknownField`] or [`WireError::Beyond`].
+    /// # Errors Returns [`WireError::Malformed`] or [`WireError::Beyond`].
     pub fn decode(header: Header, payload: &[u8]) -> Result<Frame, WireError> {
         let kind = header.kind as u16;
-        let decoded = if payload.len() != header.bytes as usize {
-            Err(DecodeError::Malformed)
-        } else {
-            decode_body(header, payload)
-        };
-        match decoded {
+        if payload.len() != header.bytes as usize {
+            return Err(WireError::Malformed { kind });
+        }
+        match Frame::decode_payload(header.kind, payload) {
             Ok(frame) if frame.within() => Ok(frame),
             Ok(_) => Err(WireError::Beyond { kind }),
-            Err(DecodeError::Malformed) => Err(WireError::Malformed { kind }),
-            Err(DecodeError::UnknownField(name)) => Err(WireError::UnknownField { kind, name }),
+            Err(_) => Err(WireError::Malformed { kind }),
         }
     }
 }
-
-impl FrameKind {
-    fn has_schema(self, schema: u16) -> bool {
-        match schema {
-            PLAIN_SCHEMA => !self.has_tagged_fields(),
-            TASK_LIST_SCHEMA => self == FrameKind::Explain,
-            _ => schema == TAGGED_SCHEMA,
-        }
-    }
-
-    /// Whether the payload of this kind is written with [`crate::tagged_fields`].
-    pub fn has_tagged_fields(self) -> bool {
-        matches!(
-            self,
-            FrameKind::Offer
-                | FrameKind::Assign
-                | FrameKind::Reports
-                | FrameKind::Inventory
-                | FrameKind::Demand
-                | FrameKind::Pools
-                | FrameKind::Submit
-                | FrameKind::Outcomes
-                | FrameKind::StatusReply
-        )
-    }
-}
-
-/// Decodes a payload and its trailer. Accepts tagged fields on every kind of frame.
-fn decode_body(header: Header, payload: &[u8]) -> Result<Frame, DecodeError> {
-    let (mut frame, rest) = Frame::decode_payload(header.kind, payload)?;
-    if header.schema == TAGGED_SCHEMA && !header.kind.has_tagged_fields() {
-        tagged::read::<Trailer>(rest)?.apply_to(&mut frame);
-    } else if !rest.is_empty() {
-        return Err(DecodeError::Malformed);
-    }
-    Ok(frame)
-}
-
-/// Tagged fields that are appended to a payload which was first released without any.
-#[derive(Debug, Default)]
-struct Trailer {
-    /// The machine-readable form of the text lines in an explanation or a worker list.
-    kinds: Kinds,
-    /// Holds `FindData::person`.
-    person: Option<String>,
-    /// Holds `Backlog::startable`.
-    startable: Option<Startable>,
-    /// Holds `UpdateTasks::includes_later_tasks`.
-    includes_later_tasks: bool,
-}
-
-tagged_fields!(Trailer {
-    fixed: [],
-    required: [],
-    ignorable: [kinds, person, startable, includes_later_tasks]
-});
-
-impl Trailer {
-    /// Returns the trailer for `frame`, or `None` if it needs none.
-    fn of(frame: &Frame) -> Option<Trailer> {
-        let kinds = if let Frame::ExplainReply(reply) = frame {
-            Kinds::of(&reply.lines)
-        } else if let Frame::InspectReply(reply) = frame
-            && let Answer::Workers(page) = &reply.answer
-        {
-            Kinds::of(&page.notes)
-        } else if let Frame::FindData(find) = frame
-            && find.person.is_some()
-        {
-            return Some(Trailer { person: find.person.clone(), ..Trailer::default() });
-        } else if let Frame::Backlog(backlog) = frame
-            && backlog.startable.is_some()
-        {
-            return Some(Trailer { startable: backlog.startable.clone(), ..Trailer::default() });
-        } else if let Frame::UpdateTasks(update) = frame
-            && update.includes_later_tasks
-        {
-            return Some(Trailer { includes_later_tasks: true, ..Trailer::default() });
-        } else {
-            return None;
-        };
-        (kinds != Kinds::default()).then_some(Trailer { kinds, ..Trailer::default() })
-    }
-
-    fn apply_to(self, frame: &mut Frame) {
-        if let Frame::ExplainReply(reply) = frame {
-            self.kinds.apply_to(&mut reply.lines);
-        } else if let Frame::InspectReply(reply) = frame
-            && let Answer::Workers(page) = &mut reply.answer
-        {
-            self.kinds.apply_to(&mut page.notes);
-        } else if let Frame::FindData(find) = frame {
-            find.person = self.person;
-        } else if let Frame::Backlog(backlog) = frame {
-            backlog.startable = self.startable;
-        } else if let Frame::UpdateTasks(update) = frame {
-            update.includes_later_tasks = self.includes_later_tasks;
-        }
-    }
-}
-
-/// The schema number of payloads without tagged fields.
-const PLAIN_SCHEMA: u16 = 1;
-/// The schema number of an `Explain` about several tasks.
-const TASK_LIST_SCHEMA: u16 = 2;
-/// The schema number of payloads that end with tagged fields.
-const TAGGED_SCHEMA: u16 = 9;

@@ -62,8 +62,7 @@ pub enum CopyRequest {
     DenyStandby(Digest),
     /// A foreman asks the master's process to identify itself.
     Identify,
-    /// A standby asks the primary to test that it can connect back. Earlier releases close the
-    /// connection on this variant and on all variants below it.
+    /// A standby asks the primary to test that it can connect back.
     CheckReach {
         /// The standby's host name.
         host: String,
@@ -222,8 +221,7 @@ pub enum CopyItem {
     Record(Lsn),
     /// The last item of a backup, with the BLAKE3 digest of all items before it.
     End(Digest),
-    /// The deputies' keys. Follows each [`CopyItem::Settings`]. Omitted if there are no deputies,
-    /// because earlier releases do not know this item.
+    /// The deputies' keys. Follows each [`CopyItem::Settings`]. Omitted if there are no deputies.
     Deputies(Vec<Digest>),
 }
 

@@ -12,7 +12,7 @@ use crate::peer::is_name;
 use crate::protection::TrustFacts;
 use crate::resources::Resources;
 use crate::time::Span;
-use crate::{MasterId, TaskId, tagged_fields};
+use crate::{MasterId, TaskId};
 
 /// The number of workers that the sender's pools can still start. The reply is [`Demand`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ pub struct PoolCapacity {
 }
 
 /// The tasks for which the receiver may start workers.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Demand {
     /// The waiting tasks, grouped by their requirements.
     pub tasks: Vec<WaitingTasks>,
@@ -33,10 +33,8 @@ pub struct Demand {
     pub samples: Vec<(String, WorkerLimits)>,
 }
 
-tagged_fields!(Demand { fixed: [tasks, drained], required: [], ignorable: [samples] });
-
 /// Tasks with equal requirements that wait for a worker.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaitingTasks {
     /// The resources that each task occupies.
     pub resources: Resources,
@@ -71,24 +69,6 @@ pub struct WaitingTasks {
     /// The first of these tasks in the queue.
     pub first: TaskId,
 }
-
-tagged_fields!(WaitingTasks {
-    fixed: [resources, span, count, features],
-    required: [],
-    ignorable: [
-        counted,
-        gpu_share_milli,
-        is_estimate,
-        submitter,
-        place,
-        excluded,
-        time_need,
-        master,
-        priority,
-        first,
-        trust
-    ],
-});
 
 impl WaitingTasks {
     /// Returns whether both groups have the same requirements for a worker.

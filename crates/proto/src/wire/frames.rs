@@ -17,14 +17,13 @@ use super::update::{Revise, UpdateTasks, Updated};
 use crate::certificates::Trust;
 use crate::digest::Digest;
 use crate::ids::{AttemptId, AttemptNo, Epoch, MasterId, TaskId, TemplateId};
-use crate::limits::{EXPLAINED_MAX, TASK_NUMBER_MAX};
+use crate::limits::{BODY_BYTES_MAX, EXPLAINED_MAX, TASK_NUMBER_MAX};
 use crate::outcome::{AttemptReport, Outcome};
 use crate::protection::ProtectionCounts;
 use crate::reason::{Explanation, Sentence};
 use crate::resources::Resources;
 use crate::submit::Rows;
 use crate::tagged::{self, DecodeError};
-use crate::tagged_fields;
 use crate::task::{Basis, InputFile, TaskBody, Template};
 use crate::time::Span;
 use crate::usage::UsageRows;
@@ -95,14 +94,9 @@ macro_rules! frames {
                 }
             }
 
-            /// Decodes the frame at the start of `payload`. Returns the frame and the remaining
-            /// bytes.
-            pub(crate) fn decode_payload(kind: FrameKind, payload: &[u8]) -> Result<(Frame, &[u8]), DecodeError> {
+            pub(crate) fn decode_payload(kind: FrameKind, payload: &[u8]) -> Result<Frame, DecodeError> {
                 match kind {
-                    $(FrameKind::$name => {
-                        let (payload, left) = tagged::take::<$name>(payload)?;
-                        Ok((Frame::$name(payload), left))
-                    })*
+                    $(FrameKind::$name => tagged::read(payload).map(Frame::$name),)*
                 }
             }
         }
@@ -136,39 +130,39 @@ frames! {
     RetireTemplates = 9,
     /// Tells a child which result files to keep and which to release.
     RetainFiles = 10,
-    /// Attempts that are told to exit, and whose results are still wanted. Since version 2.
+    /// Attempts that are told to exit, and whose results are still wanted.
     Stop = 11,
-    /// The time until a worker ends. Since version 3.
+    /// The time until a worker ends.
     TimeLeft = 12,
-    /// How many more workers the pools can start, as batch jobs or over ssh. Since version 3.
+    /// How many more workers the pools can start, as batch jobs or over ssh.
     PoolCapacity = 13,
-    /// The tasks for which pools may start workers. Since version 3.
+    /// The tasks for which pools may start workers.
     Demand = 14,
-    /// The authorities and revoked keys of the federation. Since version 5.
+    /// The authorities and revoked keys of the federation.
     Trust = 15,
-    /// Identifies the current process of a master. Since version 5.
+    /// Identifies the current process of a master.
     MasterProcess = 16,
-    /// Asks a child to return attempts that have not started. Since version 6.
+    /// Asks a child to return attempts that have not started.
     Recall = 17,
-    /// Pool sizes and batch job times. Since version 8.
+    /// Pool sizes and batch job times.
     Pools = 18,
-    /// A master has started from a copy of its state. Since version 9.
+    /// A master has started from a copy of its state.
     CopyStarted = 19,
-    /// The epoch that a master needs after a takeover. Since version 9.
+    /// The epoch that a master needs after a takeover.
     RaiseEpoch = 20,
-    /// Asks a child to checkpoint attempts, if possible, and give them back. Since version 9.
+    /// Asks a child to checkpoint attempts, if possible, and give them back.
     Vacate = 21,
-    /// Requests or permits speculative copies of slow attempts. Since version 9.
+    /// Requests or permits speculative copies of slow attempts.
     Speculate = 22,
-    /// The name and owner of a master's project. Since version 9.
+    /// The name and owner of a master's project.
     ProjectInfo = 23,
-    /// A child's current activity. Since version 9.
+    /// A child's current activity.
     Activity = 24,
-    /// The tasks that wait for a slot at a site. Since version 10.
+    /// The tasks that wait for a slot at a site.
     Backlog = 25,
-    /// Attempts that were interrupted because their batch job ended. Since version 10.
+    /// Attempts that were interrupted because their batch job ended.
     JobEnded = 26,
-    /// The catalog's addresses, and the receiver's address as the sender sees it. Since version 10.
+    /// The catalog's addresses, and the receiver's address as the sender sees it.
     Addresses = 27,
     /// New tasks from a user.
     Submit = 32,
@@ -196,41 +190,41 @@ frames! {
     ReadOutput = 43,
     /// Output of a task, or the reason why it cannot be read.
     ReadOutputReply = 44,
-    /// Stops tasks and returns the files that they save. Since version 2.
+    /// Stops tasks and returns the files that they save.
     StopTasks = 45,
-    /// Runs ended tasks again. Since version 3.
+    /// Runs ended tasks again.
     RetryTasks = 46,
-    /// The new numbers of retried tasks. Since version 3.
+    /// The new numbers of retried tasks.
     Retried = 47,
-    /// Cancels tasks that are still waiting at the master. Since version 3.
+    /// Cancels tasks that are still waiting at the master.
     CancelWaiting = 48,
-    /// Periods during which a master's tasks are kept off certain hosts. Since version 3.
+    /// Periods during which a master's tasks are kept off certain hosts.
     Drains = 49,
-    /// Looks up a file in a site's storage. Since version 5.
+    /// Looks up a file in a site's storage.
     FindData = 50,
     /// The reply to [`Frame::FindData`].
     FoundData = 51,
-    /// Asks for a master's task numbers and limits. Since version 9.
+    /// Asks for a master's task numbers and limits.
     DescribeQueue = 52,
     /// The reply to [`Frame::DescribeQueue`].
     QueueInfo = 53,
-    /// Asks for the durable states of tasks. Since version 9.
+    /// Asks for the durable states of tasks.
     QueryStates = 54,
     /// The reply to [`Frame::QueryStates`].
     TaskStates = 55,
-    /// Looks up an earlier submit by the same user. Since version 9.
+    /// Looks up an earlier submit by the same user.
     QuerySubmit = 56,
     /// The reply to [`Frame::QuerySubmit`].
     SubmitInfo = 57,
-    /// Requests an outcome without marking it as delivered. Since version 9.
+    /// Requests an outcome without marking it as delivered.
     Follow = 58,
-    /// A read-only query from a monitoring view. Since version 9.
+    /// A read-only query from a monitoring view.
     Inspect = 59,
     /// The reply to [`Frame::Inspect`].
     InspectReply = 60,
-    /// The reply to a [`Frame::Submit`] with idempotency keys. Since version 10.
+    /// The reply to a [`Frame::Submit`] with idempotency keys.
     KeyedTasks = 61,
-    /// Releases the idempotency keys of tasks. Since version 10.
+    /// Releases the idempotency keys of tasks.
     ReleaseKeys = 62,
     /// The reply to [`Frame::ReleaseKeys`].
     KeysReleased = 63,
@@ -244,34 +238,34 @@ frames! {
     ReplicaHello = 67,
     /// A Raft message between replicas.
     RaftMessage = 68,
-    /// Runs ended tasks again with other options. Since version 10.
+    /// Runs ended tasks again with other options.
     RetryChanged = 69,
-    /// A lost site that will not return. Since version 10.
+    /// A lost site that will not return.
     ForgetSite = 70,
-    /// Asks a site to write an output to its storage. Since version 10.
+    /// Asks a site to write an output to its storage.
     WriteData = 71,
     /// The reply to [`Frame::WriteData`].
     DataWritten = 72,
-    /// The paths of inputs that come from site storage. Since version 10.
+    /// The paths of inputs that come from site storage.
     DataPaths = 73,
-    /// Changes a site's reserve. Since version 12.
+    /// Changes a site's reserve.
     Reserve = 74,
-    /// Withdraws all reserves before a master is stopped. Since version 12.
+    /// Withdraws all reserves before a master is stopped.
     WithdrawReserves = 75,
-    /// Changes unfinished tasks. Since version 12.
+    /// Changes unfinished tasks.
     UpdateTasks = 76,
     /// The reply to [`Frame::UpdateTasks`].
     Updated = 77,
-    /// Attempts whose options have changed. Peers before version 12 get a [`Frame::Recall`]
-    /// instead.
+    /// Attempts whose options have changed.
     Revise = 78,
-    /// Rows from a foreman's usage ledger. Since version 12.
+    /// Rows from a foreman's usage ledger.
     UsageRows = 79,
-    /// Identifies the task inside which a client command is running. Since version 12.
+    /// Identifies the task inside which a client command is running.
     CallingTask = 80,
 }
 
-/// The first frame in each direction, which negotiates the wire version.
+/// The first frame in each direction. Its encoding never changes, so that any two releases can
+/// refuse each other by name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     /// The oldest version of the protocol the sender speaks.
@@ -285,7 +279,7 @@ pub struct Hello {
 /// The capacity of a child: the number of workers of each shape. Replaces the previous offer.
 ///
 /// A child that is shutting down sends an offer without shapes, so that it gets no new tasks.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
     /// The child's host name, which is matched against preferred and excluded hosts.
     pub host: String,
@@ -316,24 +310,8 @@ pub struct Offer {
     pub holds_results: bool,
 }
 
-tagged_fields!(Offer {
-    fixed: [host, shapes, processor_level],
-    required: [],
-    ignorable: [
-        featured,
-        sites,
-        protection,
-        counted,
-        is_disk_full,
-        search_paths,
-        reserve,
-        is_stalled,
-        holds_results
-    ],
-});
-
 /// Tasks of one master for a child.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assign {
     /// The master that owns the tasks.
     pub master: MasterId,
@@ -353,12 +331,6 @@ pub struct Assign {
     pub usage_elsewhere: Vec<(String, Resources)>,
 }
 
-tagged_fields!(Assign {
-    fixed: [master, epoch, templates, tasks],
-    required: [],
-    ignorable: [scarce, usage_elsewhere],
-});
-
 /// An assigned task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assigned {
@@ -375,15 +347,13 @@ pub struct Assigned {
 }
 
 /// Reports finished attempts that all belong to one master.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reports {
     /// The master that owns the tasks.
     pub master: MasterId,
     /// One report for each attempt.
     pub reports: Vec<AttemptReport>,
 }
-
-tagged_fields!(Reports { fixed: [master, reports], required: [], ignorable: [] });
 
 /// Reports the parent has made durable; the child may forget them and their files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -425,7 +395,7 @@ pub struct Cancel {
 
 /// One page of the list of attempts and files that a child holds. The child sends its
 /// unacknowledged reports first.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inventory {
     /// The unfinished attempts that are leased to the child.
     pub held: Vec<HeldAttempt>,
@@ -442,12 +412,6 @@ pub struct Inventory {
     /// losses are reported before the site's results.
     pub lost: Vec<(AttemptId, crate::outcome::Loss)>,
 }
-
-tagged_fields!(Inventory {
-    fixed: [held, last, settled],
-    required: [],
-    ignorable: [retained, reserved, lost],
-});
 
 /// An attempt that a child holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -523,7 +487,7 @@ pub enum Retention {
 
 /// Submits new tasks. Repeating a `(session, sequence)` adds nothing, and returns the original
 /// reply.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Submit {
     /// Drawn at random by the submitting command.
     pub session: u64,
@@ -554,12 +518,6 @@ pub struct Submit {
     /// Whether the new tasks are on hold from the start.
     pub is_held: bool,
 }
-
-tagged_fields!(Submit {
-    fixed: [session, sequence, template, tasks],
-    required: [amends, groups, is_held],
-    ignorable: [begins, rows],
-});
 
 /// Tasks of one template in a [`Submit`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -624,8 +582,7 @@ pub enum SubmitRefusal {
     /// The task numbers are used up.
     #[error("task numbers would exceed the limit of {TASK_NUMBER_MAX}: start a new project")]
     NoNumbers,
-    /// The submitter asked for an output of this task, but may only use their own results. Since
-    /// version 10.
+    /// The submitter asked for an output of this task, but may only use their own results.
     #[error("{0} is another person's task, and only that person may use its output files")]
     OutputOfOthers(TaskId),
 }
@@ -639,7 +596,7 @@ pub struct Watch {
 }
 
 /// Outcomes for a watcher.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcomes {
     /// One outcome for each task. Outcomes that were sent before a crash are sent again.
     pub outcomes: Vec<Outcome>,
@@ -647,8 +604,6 @@ pub struct Outcomes {
     /// frame. 0 means that all outcomes have been sent.
     pub open: u64,
 }
-
-tagged_fields!(Outcomes { fixed: [outcomes, open], required: [], ignorable: [] });
 
 /// Confirms that the watcher has received outcomes and their files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -739,6 +694,11 @@ impl ExplainReply {
         last: Vec<Sentence<Explanation>>,
     ) -> ExplainReply {
         let lines_max = EXPLAINED_MAX.saturating_sub(last.len());
-        ExplainReply { lines: lines.into_iter().take(lines_max).chain(last).collect() }
+        let mut bytes: usize = last.iter().map(Sentence::weight).sum();
+        let fitting = lines.into_iter().take(lines_max).take_while(|line| {
+            bytes += line.weight();
+            bytes <= BODY_BYTES_MAX
+        });
+        ExplainReply { lines: fitting.chain(last).collect() }
     }
 }

@@ -9,8 +9,7 @@ use crate::ids::{MasterId, TaskId};
 use crate::limits::{NAME_BYTES_MAX, RANGES_MAX, TEXT_BYTES_MAX};
 use crate::logs::load_history::LoadSample;
 use crate::phase::Phase;
-use crate::reason::{Explanation, HasSentence, Sentence};
-use crate::tagged_fields;
+use crate::reason::{Explanation, Sentence};
 use crate::task_set::TaskRange;
 
 /// A read-only query from a monitoring client.
@@ -56,7 +55,7 @@ pub enum Question {
     /// The lines of the event log that follow a position.
     Events(LogPosition),
     /// Usage totals by account. The fields are the first hour to include, counted since 1970, and
-    /// the number of accounts to skip. Since version 12.
+    /// the number of accounts to skip.
     Usage(u64, u64),
 }
 
@@ -83,7 +82,7 @@ pub enum Answer {
 }
 
 /// A project summary that uses only the master's own state.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overview {
     /// The master's time in milliseconds since 1970.
     pub at_ms: u64,
@@ -96,13 +95,6 @@ pub struct Overview {
     /// few further queues that are blocked.
     pub queues: Vec<WaitingQueue>,
 }
-
-tagged_fields!(Overview {
-    fixed: [at_ms, status, submits, queues],
-    required: [],
-    ignorable: [],
-    kinds: queue_kinds of queues,
-});
 
 /// The progress of a submit's tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,18 +129,6 @@ pub struct WaitingQueue {
     pub reason: Sentence<Explanation>,
     /// Whether no connected worker can run the tasks.
     pub is_blocked: bool,
-}
-
-impl HasSentence for WaitingQueue {
-    type Kind = Explanation;
-
-    fn sentence(&self) -> &Sentence<Explanation> {
-        &self.reason
-    }
-
-    fn sentence_mut(&mut self) -> &mut Sentence<Explanation> {
-        &mut self.reason
-    }
 }
 
 /// A cursor at the end of a line in the event log. Offsets shift when the older half of the log is

@@ -20,7 +20,7 @@ pub enum JobEndCause {
     Preempted,
     /// The job's node failed.
     NodeFailure,
-    /// The job exceeded its disk space. Added in wire version 13.
+    /// The job exceeded its disk space.
     Disk,
 }
 

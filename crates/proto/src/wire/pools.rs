@@ -2,18 +2,17 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::bounds::{Bounded, is_line};
+use super::bounds::Bounded;
 use super::{EndedPoolJob, GrowablePool, WaitingTasks};
-use crate::limits::{BATCH_MAX, POOL_NOTE_BYTES_MAX, POOL_NOTES_MAX, POOLS_MAX};
+use crate::limits::{BATCH_MAX, KIND_BYTES_MAX, POOL_NOTES_MAX, POOLS_MAX};
 use crate::peer::is_name;
-use crate::reason::{HasSentence, Note, NoteKind, Sentence};
-use crate::tagged_fields;
+use crate::reason::{Note, NoteKind, Sentence};
 
 /// The state of the pools that the sender knows. Replaces the sender's previous report.
 ///
 /// Two processes send this frame. The process that submits a pool's batch jobs reports on the jobs,
 /// but not on workers. A foreman sends its parents a report on all pools at its site.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pools {
     /// One summary for each pool; at most [`POOLS_MAX`].
     pub pools: Vec<PoolSummary>,
@@ -48,13 +47,6 @@ pub struct PendingJobs {
     pub reason: String,
 }
 
-tagged_fields!(Pools {
-    fixed: [pools],
-    required: [],
-    ignorable: [notes, paused, ended, growable, retiring, limits, paid, pending],
-    kinds: note_kinds of notes,
-});
-
 /// The reason why pools start no workers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolNote {
@@ -66,21 +58,22 @@ pub struct PoolNote {
     pub note: Sentence<Note>,
 }
 
-impl HasSentence for PoolNote {
-    type Kind = Note;
-
-    fn sentence(&self) -> &Sentence<Note> {
-        &self.note
-    }
-
-    fn sentence_mut(&mut self) -> &mut Sentence<Note> {
-        &mut self.note
-    }
-}
+/// The maximum number of pools that one note names.
+const IDLE_POOLS_MAX: usize = 12;
 
 impl PoolNote {
     /// Creates a note about tasks like `tasks`, or about all tasks if it is `None`.
-    pub fn new(tasks: Option<&WaitingTasks>, kind: NoteKind) -> PoolNote {
+    pub fn new(tasks: Option<&WaitingTasks>, mut kind: NoteKind) -> PoolNote {
+        // Shorten the note, because an oversized note would lose its type. A quarter of the limit is left
+        // for the names.
+        if let NoteKind::PoolsIdle { pools, .. } = &mut kind {
+            pools.truncate(IDLE_POOLS_MAX);
+            let reason_bytes_max = KIND_BYTES_MAX * 3 / 4 / pools.len().max(1);
+            for pool in pools {
+                pool.reason.truncate(pool.reason.floor_char_boundary(reason_bytes_max));
+            }
+        }
+
         PoolNote { tasks: tasks.map(WaitingTasks::kind), note: kind.into() }
     }
 
@@ -94,9 +87,7 @@ impl Pools {
     /// Whether a received report is within the protocol's limits.
     pub(super) fn is_within_limits(&self) -> bool {
         let is_within = |note: &PoolNote| {
-            note.note.within()
-                && is_line(&note.note.to_sent_text(), POOL_NOTE_BYTES_MAX)
-                && note.tasks.iter().all(WaitingTasks::is_within_limits)
+            note.note.within() && note.tasks.iter().all(WaitingTasks::is_within_limits)
         };
         summaries_are_valid(&self.pools)
             && self.paused.len() <= POOLS_MAX

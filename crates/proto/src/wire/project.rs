@@ -12,7 +12,7 @@ pub struct ProjectInfo {
     pub master: MasterId,
     /// The project's name.
     pub name: String,
-    /// The person who created the project. `None` if the master speaks wire version 8.
+    /// The person who created the project. `None` if a foreman knows only the name of the master.
     pub owner: Option<String>,
     /// Whether the owner has since created another project with the same name.
     pub is_replaced: bool,

@@ -106,7 +106,7 @@ pub enum ReserveState {
     Held,
     /// The site is disconnected, and may be running its reserve.
     Disconnected,
-    /// The site's rules allow no reserve, or its foreman is of an earlier release.
+    /// The site's rules allow no reserve.
     #[default]
     NoRule,
     /// The project's owner has switched reserves off, or is stopping the project.

@@ -19,10 +19,7 @@ pub struct FindData {
     /// The name of the offered directory, and the path below it. `DIR/*` asks for a tar archive.
     pub path: RelPath,
     /// The requesting person, filled in by the master. `None` if the master itself asks, to read a
-    /// lost file again. Masters of earlier releases also send `None`.
-    ///
-    /// Serde skips this field, because the codec appends it after the payload as an optional field.
-    #[serde(skip)]
+    /// lost file again.
     pub person: Option<String>,
 }
 
@@ -62,17 +59,17 @@ pub enum DataUnavailable {
     /// The site has no free space for a copy.
     #[error("that site has no space for a copy")]
     NoRoom,
-    /// The object store fails. Since version 10.
+    /// The object store fails.
     #[error(
         "that site's object store fails or refuses access; the log of its foreman has the cause"
     )]
     Storage,
-    /// An unfinished task will write to this path. Since version 10.
+    /// An unfinished task will write to this path.
     #[error(
         "a task that has not ended will write this file; wait for that task, or take its output with --input-from TASK:NAME"
     )]
     BeingWritten,
-    /// The site's rules exclude the project or the person. Since version 10.
+    /// The site's rules exclude the project or the person.
     #[error("the rules of that site do not allow this project or person; ask the site's operator")]
     NotAllowed,
 }

@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 use thin_vec::ThinVec;
 
+use crate::RelPath;
 use crate::digest::Digest;
 use crate::ids::MasterId;
 use crate::limits::{BODY_BYTES_MAX, PEOPLE_LISTED_MAX};
@@ -15,16 +16,15 @@ use crate::protection::Protection;
 use crate::reason::{Note, NoteKind, OmittedItems, Sentence};
 use crate::text::quantity::counted;
 use crate::time::Span;
-use crate::wire::activity::{ActivitySummary, Load};
+use crate::wire::activity::ActivitySummary;
 use crate::wire::pools::PoolSummary;
-use crate::{RelPath, tagged_fields};
 
 /// Requests the status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {}
 
 /// The status of a master, foreman or worker.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusReply {
     /// A master's epoch; 0 at a foreman.
     pub epoch: u32,
@@ -55,13 +55,9 @@ pub struct StatusReply {
     pub certificates_left: Option<Span>,
     /// The number of workers, at any depth, that use each mechanism to protect keys from tasks.
     pub protection: ThinVec<(Protection, u32)>,
-    /// A copy of the texts in `notes` that describe obstacles: problems that may block tasks for
-    /// ever. Despite the name, they need not concern pools. The codec fills this in for clients of
-    /// wire version 9, which cannot recognise obstacles by themselves.
-    pub pool_notes: ThinVec<String>,
     /// The standby, if this master has had one since it started. Filled in by the driver.
     pub standby: Option<Box<StandbyStatus>>,
-    /// Task counts by phase and site. `None` if the sender runs an earlier release.
+    /// Task counts by phase and site. `None` at a worker, and where activity is not tracked.
     pub activity: Option<Box<ActivitySummary>>,
     /// The people who have tasks in a master's project; at most [`PEOPLE_LISTED_MAX`].
     pub people: ThinVec<PersonUsage>,
@@ -87,63 +83,21 @@ pub struct PersonUsage {
     pub core_time: Span,
 }
 
-tagged_fields!(StatusReply {
-    fixed: [
-        epoch, rss_bytes, tasks, losses, links, notes, cache, sites, failed, master, pools
-    ],
-    required: [],
-    ignorable: [
-        owner,
-        certificates_left,
-        protection,
-        pool_notes,
-        standby,
-        activity,
-        people,
-        idle_pools,
-        reserves,
-        file_names
-    ],
-    kinds: note_kinds of notes,
-});
-
 impl StatusReply {
-    /// Returns the number of tasks in each phase. For a peer of an earlier release, the numbers are
-    /// estimated from its slots.
+    /// Returns the number of tasks in each phase.
     pub fn phases(&self) -> PhaseCounts {
-        if let Some(activity) = &self.activity {
-            return activity.phases;
-        }
-        let tasks = &self.tasks;
-        let child_links = self.links.iter().filter(|link| link.is_below);
-        let running = child_links.map(|link| u64::from(link.leased.min(link.slots)));
-        let load = Load { running: running.sum(), ..Load::default() };
-        PhaseCounts {
-            failed: self.failed,
-            // The reply does not say whether the other finished tasks succeeded or were cancelled.
-            forgotten: tasks.accounted.saturating_sub(self.failed),
-            ..load.to_phases(tasks.waiting.saturating_add(tasks.leased), 0)
-        }
+        self.activity.as_ref().map(|activity| activity.phases).unwrap_or_default()
     }
 
     /// Returns the master's own notes about problems that may block tasks for ever.
     pub fn obstacles(&self) -> impl Iterator<Item = &Sentence<Note>> {
-        self.notes.iter().filter(|note| match note {
-            Sentence::Typed(note) => note.origin.is_none() && note.kind.is_obstacle(),
-            Sentence::Text(text) => self.pool_notes.contains(text),
-        })
+        let is_own_obstacle = |note: &Note| note.origin.is_none() && note.kind.is_obstacle();
+        self.notes.iter().filter(move |note| note.typed().is_some_and(is_own_obstacle))
     }
 
     /// Returns the name of a file in the sites' caches, if it is known.
     pub fn name_of(&self, digest: Digest) -> Option<&str> {
         self.file_names.iter().find(|(named, _)| *named == digest).map(|(_, name)| name.as_str())
-    }
-
-    /// Returns whether the count of running tasks is an estimate, because a process runs an earlier
-    /// release.
-    pub fn is_estimate(&self) -> bool {
-        let activity = self.activity.as_ref();
-        activity.is_none_or(|summary| summary.sites.iter().any(|site| site.is_estimate))
     }
 
     /// Summarises this reply, which the foreman `peer` sent, as a `SiteStatus`.
@@ -185,8 +139,7 @@ impl StatusReply {
         bytes += self.reserves.iter().map(|reserve| reserve.site.len() + 40).sum::<usize>();
         self.file_names.truncate(FILE_NAMES_MAX);
         bytes += self.file_names.iter().map(|(_, name)| name.as_str().len() + 40).sum::<usize>();
-        // Count the notes twice, because a version 9 peer also gets some of them in `pool_notes`.
-        bytes += 2 * self.notes.iter().map(Sentence::weight).sum::<usize>();
+        bytes += self.notes.iter().map(Sentence::weight).sum::<usize>();
         let sites = self.activity.iter().flat_map(|summary| &summary.sites);
         bytes += sites
             // A pool name takes at most 64 bytes, plus 2 for its length.

@@ -22,8 +22,6 @@ pub struct UpdateTasks {
     /// Whether the reply should have [`Updated::followers`].
     pub lists_followers: bool,
     /// Whether the update also applies to the tasks that the selected tasks' commands submit later.
-    /// It is sent in the frame's trailer, which a master of release 0.6 ignores.
-    #[serde(skip)]
     pub includes_later_tasks: bool,
 }
 

@@ -11,7 +11,6 @@ use crate::peer::is_name;
 use crate::phase::Phase;
 use crate::reason::{Note, Sentence};
 use crate::resources::Resources;
-use crate::tagged_fields;
 use crate::time::Span;
 
 /// One page of the worker list.
@@ -40,7 +39,7 @@ pub struct WorkerKey {
 }
 
 /// A connected worker.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerInfo {
     /// Identifies the worker, and orders the list.
     pub key: WorkerKey,
@@ -60,39 +59,16 @@ pub struct WorkerInfo {
     pub other_tasks: u32,
     /// Whether the worker is shutting down and accepts no more tasks.
     pub is_draining: bool,
-    /// Whether the worker runs an earlier release. If so, `tasks` is estimated and `used` is
-    /// unknown.
-    pub is_estimate: bool,
-    /// The worker's release; empty if the worker, its foreman or the master is older than 0.4.0.
+    /// The worker's release; empty until its first report.
     pub release: String,
-    /// The worker's wire version; 0 if its foreman or the master is older than 0.4.0.
-    pub wire_version: u16,
 }
-
-tagged_fields!(WorkerInfo {
-    fixed: [
-        key,
-        host,
-        batch_job,
-        shape,
-        used,
-        time_left,
-        tasks,
-        other_tasks,
-        is_draining,
-        is_estimate
-    ],
-    required: [],
-    ignorable: [release, wire_version],
-});
 
 /// A task at a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerTask {
     /// The task's id at the requesting master.
     pub task: TaskId,
-    /// The time since the task started, or zero if unknown; `None` while its inputs are being
-    /// staged.
+    /// The time since the task started; `None` while its inputs are being staged.
     pub run_time: Option<Span>,
 }
 

@@ -4,7 +4,7 @@ use muster_proto::outcome::{AttemptEnd, AttemptReport, Failure};
 use muster_proto::wire::{Frame, Inventory, Reports};
 use muster_proto::{MasterId, TaskId};
 
-use crate::golden::{decoded, encoded, golden};
+use crate::golden::{NEW_WIRE_VERSION, decoded, encoded, golden};
 use crate::samples::{attempt_no, digest, run_result};
 
 /// Builds a frame that reports two failed attempts and one lost attempt.
@@ -30,10 +30,8 @@ fn disk_full_frames_match_golden_files() {
         retained: vec![(MasterId::default(), digest(7))],
         ..Default::default()
     });
-    for frame in [disk_full_reports(), inventory] {
-        // The 10 in the file name is the protocol version.
-        let name = format!("{:03}-{:?}.10.hex", frame.kind() as u16, frame.kind());
-        golden(&name, &[encoded(&frame)], "a released payload is frozen");
-        assert_eq!(decoded(&encoded(&frame)), Some(frame));
-    }
+    let frames = [disk_full_reports(), inventory];
+    let bytes = frames.each_ref().map(encoded);
+    golden("full-disk.hex", &bytes, NEW_WIRE_VERSION);
+    assert_eq!(bytes.map(|bytes| decoded(&bytes)), frames.map(Some));
 }

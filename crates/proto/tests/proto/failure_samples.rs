@@ -12,7 +12,7 @@ pub fn exhausted(resource: Resource) -> Failure {
     Failure::Exhausted { resource, measured: 1 << 30, limit: 1 << 20 }
 }
 
-/// Returns a sample of every failure that the first wire format (schema 1) has.
+/// Returns a sample of each of the basic failures.
 ///
 /// The list is written as a `match` that maps each failure to the next. Unlike an array, this stops
 /// compiling when someone adds a variant and forgets this file.
@@ -37,7 +37,7 @@ pub fn failures() -> Vec<Failure> {
             ArchiveFault::LeadsOut => Some(bad_archive(ArchiveFault::Irregular)),
             ArchiveFault::Irregular => None,
         },
-        // Later schemas added these failures.
+        // Other samples have these failures.
         Failure::Exhausted { resource: Resource::Memory | Resource::Processes, .. }
         | Failure::OutputUnchanged(_)
         | Failure::NoInterpreter(_)

@@ -1,30 +1,25 @@
 //! Checks wire encodings against `tests/golden/`, which has one line of hexadecimal for each
 //! sample.
 //!
-//! Golden files are named after the frame's kind and schema. Messages of the file transfer ("bulk")
-//! protocol begin with a four-byte length, which `[4..]` skips.
+//! Golden files are named after the frame's kind. Messages of the file transfer ("bulk") protocol
+//! begin with a four-byte length, which `[4..]` skips.
 //!
 //! `MUSTER_GOLDEN=write` creates missing files, but never changes an existing file.
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::Arc;
 
-use muster_proto::legacy::{outcome, task};
-use muster_proto::outcome::Outcome;
-use muster_proto::task::{TaskBody, Template};
+use muster_proto::task::Template;
 use muster_proto::wire::bulk::{
     ABSENT, BulkRequest, Groups, PROOF_GROUPS_MAX, REQUEST_BYTES_MAX, SitePeer, decode_source_url,
     encode_proof, encode_source_url,
 };
-use muster_proto::wire::{CloseCode, Frame, FrameKind, HEADER_BYTES, Header, VERSIONS, WireError};
+use muster_proto::wire::{CloseCode, Frame, FrameKind, HEADER_BYTES, Header, VERSIONS};
 use muster_proto::{SourceUrl, tagged};
 use muster_testkit::golden::read_hex;
 
-use crate::later_samples::{
-    schema_6_samples, schema_7_samples, schema_8_samples, schema_9_samples,
-};
-use crate::samples::{digest, samples, schema_2_samples, schema_3_samples, schema_4_samples};
+use crate::option_samples::{measured_samples, memory_samples, pool_samples, submit_samples};
+use crate::samples::{checkpoint_samples, dependency_samples, digest, in_place_samples, samples};
 
 /// Encodes a frame.
 pub fn encoded(frame: &Frame) -> Vec<u8> {
@@ -54,151 +49,84 @@ pub fn golden(name: &str, lines: &[Vec<u8>], advice: &str) {
     assert_eq!(actual, expected, "the bytes of tests/golden/{name} have changed: {advice}");
 }
 
-pub fn file_name(kind: FrameKind, schema: u16) -> String {
-    format!("{:03}-{kind:?}.{schema}.hex", kind as u16)
+fn file_name(kind: FrameKind) -> String {
+    format!("{:03}-{kind:?}.hex", kind as u16)
 }
 
 fn golden_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
-/// Returns the samples for schemas 2 to 8, each paired with its schema number.
-fn earlier_samples() -> impl Iterator<Item = (u16, Frame)> {
-    let samples = [
-        (2, schema_2_samples()),
-        (3, schema_3_samples()),
-        (4, schema_4_samples()),
-        (6, schema_6_samples()),
-        (7, schema_7_samples()),
-        (8, schema_8_samples()),
+/// The advice for a golden file of frames that differs.
+pub const NEW_WIRE_VERSION: &str =
+    "a release with other bytes needs a new wire version; `Hello`, tasks and results cannot change";
+
+/// Returns the samples that use the options of tasks and their results.
+fn option_samples() -> impl Iterator<Item = Frame> {
+    let groups = [
+        in_place_samples(),
+        checkpoint_samples(),
+        dependency_samples(),
+        memory_samples(),
+        measured_samples(),
+        pool_samples(),
+        submit_samples(),
     ];
-    samples
-        .into_iter()
-        .flat_map(|(schema, frames)| frames.into_iter().map(move |frame| (schema, frame)))
+    groups.into_iter().flatten()
 }
 
 #[test]
 fn every_frame_kind_matches_its_golden_file() {
-    let advice = "a released payload is frozen: add a tagged field instead";
     for &kind in FrameKind::ALL {
         let mut frames = samples(kind);
-        if kind.has_tagged_fields() {
-            frames.extend(schema_9_samples().into_iter().filter(|frame| frame.kind() == kind));
-        }
+        assert!(frames.iter().all(|frame| frame.kind() == kind), "{kind:?}");
+        frames.extend(option_samples().filter(|frame| frame.kind() == kind));
         let bytes: Vec<Vec<u8>> = frames.iter().map(encoded).collect();
-        golden(&file_name(kind, usual_schema(kind)), &bytes, advice);
+        golden(&file_name(kind), &bytes, NEW_WIRE_VERSION);
         assert_eq!(Vec::from_iter(bytes.iter().filter_map(|encoding| decoded(encoding))), frames);
     }
 }
 
-fn usual_schema(kind: FrameKind) -> u16 {
-    if kind.has_tagged_fields() { 9 } else { 1 }
-}
-
-/// The journals of earlier releases hold tasks and outcomes in the same form as these frames.
+/// Journals hold templates with the required field `body_needs`, which only a master has ever set.
+/// Task keys hash the encoding without that field.
 #[test]
-fn tasks_and_outcomes_of_earlier_schemas_are_read() {
-    for (schema, frame) in stored_samples() {
-        let bytes = read_hex(&golden_dir().join(file_name(frame.kind(), schema)));
-        let payload = &bytes[HEADER_BYTES..];
-        if let Frame::Submit(submit) = &frame {
-            let (_, _, template, tasks): (u64, u64, task::Template, Vec<task::TaskBody>) =
-                tagged::read(payload).expect("a submit");
-            assert_eq!(Arc::<Template>::from(template), submit.template, "schema {schema}");
-            assert_eq!(Vec::from_iter(tasks.into_iter().map(TaskBody::from)), submit.tasks);
-        } else if let Frame::Outcomes(expected) = &frame {
-            let ((mut outcomes, _), rest): ((Vec<outcome::Outcome>, u64), _) =
-                tagged::take(payload).expect("outcomes");
-            let results = outcomes.iter_mut().filter_map(outcome::Outcome::result_mut);
-            outcome::read_measurements(schema, rest, results).expect("measurements");
-            let outcomes = Vec::from_iter(outcomes.into_iter().map(Outcome::from));
-            assert_eq!(outcomes, expected.outcomes, "schema {schema}");
-        }
-    }
-}
-
-/// Returns those of the earlier samples whose contents are also found in journals.
-fn stored_samples() -> impl Iterator<Item = (u16, Frame)> {
-    earlier_samples().filter(|(_, frame)| matches!(frame, Frame::Submit(_) | Frame::Outcomes(_)))
-}
-
-#[test]
-fn unknown_trailing_field_is_skipped_unless_required() {
-    let frame = samples(FrameKind::Watch).remove(0);
-    let read = |is_required: bool| {
-        let mut payload = encoded(&frame).split_off(HEADER_BYTES);
-        tagged::append(&vec![("site", is_required, vec![1_u8])], &mut payload);
-        let header = Header { bytes: payload.len() as u32, kind: frame.kind(), schema: 9 };
-        Frame::decode(header, &payload)
+fn template_with_a_retired_field_decodes_and_keeps_its_other_bytes() {
+    let Frame::Submit(submit) = submit_samples().remove(0) else {
+        panic!("the first sample is a submit");
     };
-    assert_eq!(read(false).as_ref(), Ok(&frame));
-    // Kind 34 is `Watch`.
-    let name = "site".to_owned();
-    assert_eq!(read(true), Err(WireError::UnknownField { kind: 34, name }));
-}
+    let stored = read_hex(&golden_dir().join("template-stored.hex"));
+    assert!(stored.windows(10).any(|window| window == b"body_needs"));
 
-#[test]
-fn backlog_appends_free_shapes_after_the_original_payload() {
-    use muster_proto::wire::{FreeShape, Startable};
+    let template: Template = tagged::read(&stored).expect("a template");
 
-    let Frame::Backlog(mut backlog) = crate::waste_samples::backlog() else {
-        panic!("the sample is a backlog");
-    };
-    let released = encoded(&backlog.clone().into());
-    backlog.startable = Some(Startable {
-        shapes: vec![FreeShape {
-            cores_milli: 2_000,
-            memory_bytes: 1 << 33,
-            workers: 3,
-            ..FreeShape::default()
-        }],
-        unfit: vec![muster_proto::TemplateId(7)],
-    });
-    let bytes = encoded(&backlog.clone().into());
-    // Skip the eight-byte header, whose length and schema differ.
-    assert!(bytes[8..].starts_with(&released[8..]));
-    assert_eq!(decoded(&bytes), Some(backlog.into()));
+    assert_eq!(template, *submit.template);
+    let mut hashed = Vec::new();
+    tagged::append(&template, &mut hashed);
+    golden("template-hashed.hex", &[hashed], "stored task keys hash these bytes");
 }
 
 #[test]
 fn every_golden_file_is_used() {
-    let kinds = FrameKind::ALL.iter();
-    let mut expected = Vec::from_iter(kinds.map(|kind| file_name(*kind, usual_schema(*kind))));
-    expected.push("reserve-fields.12.hex".to_owned());
-    expected.extend(stored_samples().map(|(schema, frame)| file_name(frame.kind(), schema)));
-    expected.extend(["bulk", "origins", "proofs", "siblings"].map(|name| format!("{name}.2.hex")));
-    expected.extend(
-        [
-            FrameKind::Submit,
-            FrameKind::Reports,
-            FrameKind::Inventory,
-            FrameKind::Pools,
-            FrameKind::StatusReply,
-            FrameKind::ExplainReply,
-            FrameKind::InspectReply,
-        ]
-        .map(|kind| file_name(kind, 10)),
-    );
-    expected.extend(["018-Pools-jobs.10.hex", "035-Outcomes-jobs.10.hex"].map(str::to_owned));
+    let mut expected = Vec::from_iter(FrameKind::ALL.iter().copied().map(file_name));
+    let others = [
+        "bulk",
+        "full-disk",
+        "groups",
+        "jobs",
+        "origins",
+        "proofs",
+        "reserves",
+        "siblings",
+        "template-hashed",
+        "template-stored",
+    ];
+    expected.extend(others.map(|name| format!("{name}.hex")));
     expected.sort();
     let entries = fs::read_dir(golden_dir()).expect("the folder").flatten();
     let mut actual: Vec<String> =
         entries.map(|entry| entry.file_name().display().to_string()).collect();
     actual.sort();
     assert_eq!(actual, expected);
-}
-
-#[test]
-fn every_sample_round_trips() {
-    for (_, frame) in earlier_samples() {
-        assert_eq!(decoded(&encoded(&frame)), Some(frame));
-    }
-    for &kind in FrameKind::ALL {
-        for frame in samples(kind) {
-            assert_eq!(frame.kind(), kind);
-            assert_eq!(decoded(&encoded(&frame)).as_ref(), Some(&frame), "{kind:?}");
-        }
-    }
 }
 
 #[test]
@@ -213,11 +141,7 @@ fn bulk_requests_keep_their_encoding() {
         },
     ];
     let bytes: Vec<Vec<u8>> = requests.iter().map(BulkRequest::encode).collect();
-    golden(
-        "bulk.2.hex",
-        &bytes,
-        "raise the number in the ALPN name `muster-bulk/2` and commit the new bytes as bulk.3.hex",
-    );
+    golden("bulk.hex", &bytes, NEW_WIRE_VERSION);
     for (request, bytes) in requests.iter().zip(&bytes) {
         assert_eq!(BulkRequest::decode(&bytes[4..]).as_ref(), Some(request));
     }
@@ -232,11 +156,7 @@ fn site_peer_messages_keep_their_encoding() {
     };
     let peers = [site_peer("w1", "192.0.2.7:40001"), site_peer("w2", "[2001:db8::1]:9")];
     let bytes = vec![request.encode(), SitePeer::encode(&peers), SitePeer::encode(&[])];
-    golden(
-        "siblings.2.hex",
-        &bytes,
-        "raise the number in the ALPN name `muster-bulk/2` and commit the new bytes as siblings.3.hex",
-    );
+    golden("siblings.hex", &bytes, NEW_WIRE_VERSION);
     assert_eq!(BulkRequest::decode(&bytes[0][4..]), Some(request));
     assert_eq!(SitePeer::decode(&bytes[1][4..]).as_deref(), Some(&peers[..]));
 }
@@ -248,11 +168,7 @@ fn source_url_messages_keep_their_encoding() {
         [BulkRequest::SourceUrl(digest(6)), BulkRequest::PutSourceUrl(digest(7), origin.clone())];
     let mut bytes: Vec<Vec<u8>> = requests.iter().map(BulkRequest::encode).collect();
     bytes.extend([encode_source_url(Some(&origin)), encode_source_url(None)]);
-    golden(
-        "origins.2.hex",
-        &bytes,
-        "raise the number in the ALPN name `muster-bulk/2` and commit the new bytes as origins.3.hex",
-    );
+    golden("origins.hex", &bytes, NEW_WIRE_VERSION);
     for (request, bytes) in requests.iter().zip(&bytes) {
         assert_eq!(BulkRequest::decode(&bytes[4..]).as_ref(), Some(request));
     }
@@ -265,11 +181,7 @@ fn proof_messages_keep_their_encoding() {
     let proof =
         |count| BulkRequest::Proof { digest: digest(8), groups: Groups { first: 70_000, count } };
     let bytes = [proof(300).encode(), encode_proof(&[9; 64]), encode_proof(&[])];
-    golden(
-        "proofs.2.hex",
-        &bytes,
-        "raise the number in the ALPN name `muster-bulk/2` and commit the new bytes as proofs.3.hex",
-    );
+    golden("proofs.hex", &bytes, NEW_WIRE_VERSION);
     assert_eq!(BulkRequest::decode(&bytes[0][4..]), Some(proof(300)));
     let oversized = proof(PROOF_GROUPS_MAX + 1).encode();
     assert_eq!(BulkRequest::decode(&oversized[4..]), None);

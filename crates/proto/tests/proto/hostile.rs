@@ -1,8 +1,8 @@
 //! Tests that no input from a peer causes a panic, allocates much more than its own size, or
 //! bypasses a limit.
 //!
-//! A frame's header holds the payload's length (bytes 0 to 3), the frame's kind (4 and 5) and its
-//! schema (6 and 7). A file transfer ("bulk") message starts with only a four-byte length, which
+//! A frame's header holds the payload's length (bytes 0 to 3), the frame's kind (4 and 5) and a
+//! marker (6 and 7). A file transfer ("bulk") message starts with only a four-byte length, which
 //! the tests skip with `[4..]`.
 
 use std::sync::Arc;
@@ -33,18 +33,11 @@ fn allocation_limit(payload: usize) -> usize {
     64 * payload + (64 << 10)
 }
 
-/// Checks the decoding of `payload` under each schema that `kind` has.
-fn check_decoding(kind: FrameKind, payload: &[u8]) {
-    let headers =
-        (1..=9).map(|schema| Header::read(header_bytes(payload.len() as u32, kind as u16, schema)));
-    headers.flatten().for_each(|header| check_decoding_with_header(header, payload));
-}
-
 /// Checks that decoding stays within its allocation allowance, and that a decoded frame
 /// round-trips.
-fn check_decoding_with_header(header: Header, payload: &[u8]) {
+fn check_decoding(kind: FrameKind, payload: &[u8]) {
+    let header = Header { bytes: payload.len() as u32, kind };
     let (allocated, frame) = bytes_of(|| Frame::decode(header, payload));
-    let kind = header.kind;
     let allocation_max = allocation_limit(payload.len());
     assert!(
         allocated <= allocation_max,
@@ -60,10 +53,10 @@ fn check_decoding_with_header(header: Header, payload: &[u8]) {
     }
 }
 
-fn header_bytes(bytes: u32, kind: u16, schema: u16) -> [u8; HEADER_BYTES] {
+fn header_bytes(bytes: u32, kind: u16, marker: u16) -> [u8; HEADER_BYTES] {
     let [a, b, c, d] = bytes.to_le_bytes();
     let [e, f] = kind.to_le_bytes();
-    let [g, h] = schema.to_le_bytes();
+    let [g, h] = marker.to_le_bytes();
     [a, b, c, d, e, f, g, h]
 }
 
@@ -164,10 +157,9 @@ fn truncated_and_bit_flipped_frames_decode_safely() {
     for frame in FrameKind::ALL.iter().flat_map(|kind| samples(*kind)) {
         let mut header = encoded(&frame);
         let payload = header.split_off(HEADER_BYTES);
-        let schema = header[6].into();
         for length in 0..payload.len() {
             let bytes = u32::try_from(length).expect("samples are short");
-            let header = Header { bytes, kind: frame.kind(), schema };
+            let header = Header { bytes, kind: frame.kind() };
             assert!(
                 Frame::decode(header, &payload[..length]).is_err(),
                 "{frame:?} cut at {length}"
@@ -193,11 +185,10 @@ fn bytes_after_a_frame_are_refused() {
     for frame in FrameKind::ALL.iter().flat_map(|kind| samples(*kind)) {
         let mut header = encoded(&frame);
         let mut payload = header.split_off(HEADER_BYTES);
-        let schema = header[6].into();
         payload.push(0);
         let bytes = u32::try_from(payload.len()).expect("samples are short");
         let kind = frame.kind();
-        let found = Frame::decode(Header { bytes, kind, schema }, &payload);
+        let found = Frame::decode(Header { bytes, kind }, &payload);
         assert_eq!(found, Err(WireError::Malformed { kind: kind as u16 }));
     }
     let request = BulkRequest::Get(vec![digest(1)]).encode();
@@ -214,24 +205,21 @@ fn invalid_header_is_refused_without_its_payload() {
     );
     assert_eq!(
         Header::read(header_bytes(long - 1, 1, 1)),
-        Ok(Header { bytes: long - 1, kind: FrameKind::Hello, schema: 1 })
+        Ok(Header { bytes: long - 1, kind: FrameKind::Hello })
     );
-    for (kind, schema) in [
+    for (kind, marker) in [
         // Unassigned kinds.
         (0, 1),
         (28, 1),
         (31, 1),
         (81, 1),
         (u16::MAX, 1),
-        // Kind 1 (`Hello`) with schemas that it does not have.
+        // Kind 1 (`Hello`) with a wrong marker.
         (1, 0),
         (1, 2),
         (1, u16::MAX),
     ] {
-        assert_eq!(
-            Header::read(header_bytes(0, kind, schema)),
-            Err(WireError::Unknown { kind, schema })
-        );
+        assert_eq!(Header::read(header_bytes(0, kind, marker)), Err(WireError::Unknown { kind }));
     }
 }
 

@@ -9,7 +9,7 @@ use muster_proto::wire::{
 };
 use muster_proto::{Span, TaskId};
 
-use crate::golden::{decoded, encoded, golden};
+use crate::golden::{NEW_WIRE_VERSION, decoded, encoded, golden};
 
 /// Returns the samples for `kind`, if it is one of the frames about keys or retries.
 pub fn of(kind: FrameKind) -> Vec<Frame> {
@@ -56,7 +56,7 @@ fn submit(key_counts: &[usize]) -> Frame {
 fn submit_with_groups_matches_golden_file() {
     let frames = [submit(&[0, 0]), submit(&[2, 2])];
     let bytes = frames.each_ref().map(encoded);
-    golden("032-Submit.10.hex", &bytes, "a released payload is frozen");
+    golden("groups.hex", &bytes, NEW_WIRE_VERSION);
     assert_eq!(bytes.map(|encoding| decoded(&encoding)), frames.map(Some));
 }
 

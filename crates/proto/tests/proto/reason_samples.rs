@@ -33,7 +33,6 @@ pub fn note_kinds() -> Vec<NoteKind> {
         NoteKind::Omitted { count: 1, items: OmittedItems::Links },
         NoteKind::NoAnswer { foreman: foreman() },
         NoteKind::LinkLost { foreman: foreman() },
-        NoteKind::ListsNoWorkers { foreman: foreman() },
         NoteKind::LinkSilent { peer: foreman(), time: TIME },
         NoteKind::LinkByTcp { peer: foreman() },
         NoteKind::LinkLossy { peer: foreman(), lost_per_mille: 25 },
@@ -56,7 +55,6 @@ pub fn note_kinds() -> Vec<NoteKind> {
         NoteKind::CertificateExpires { left: Span::secs(86_400), failure: None },
         NoteKind::RenewalWaits { left: Span::secs(864_000), failure: text("no answer") },
         NoteKind::CertificateRefused { peer: foreman(), reason: text("its key is revoked") },
-        NoteKind::RunningEstimated,
         NoteKind::HostFails(HostFailure {
             site: text("campus"), host: Some(text("node7")), program: text("gmx"), failure: Failure::Exit(127), message: text("gmx: not found"),
         }),

@@ -7,7 +7,7 @@ use muster_proto::wire::{
 };
 use muster_proto::{AttemptId, Epoch, MasterId, Span, TaskId, TemplateId};
 
-use crate::golden::{decoded, encoded, golden};
+use crate::golden::{NEW_WIRE_VERSION, decoded, encoded, golden};
 use crate::samples::{attempt_no, samples};
 
 #[test]
@@ -48,7 +48,7 @@ fn reserve_fields_match_golden_file() {
 
     let bytes = frames.each_ref().map(encoded);
 
-    golden("reserve-fields.12.hex", &bytes, "a released field is frozen");
+    golden("reserves.hex", &bytes, NEW_WIRE_VERSION);
     assert_eq!(bytes.map(|bytes| decoded(&bytes)), frames.map(Some));
 }
 

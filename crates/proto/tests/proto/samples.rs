@@ -1,8 +1,8 @@
 //! A sample of every frame, for the tests that compare encodings with golden files. Most values
 //! are arbitrary.
 //!
-//! `samples` returns the basic samples, and functions such as `schema_2_samples` cover what a later
-//! schema added.
+//! `samples` returns the basic samples, and functions such as `in_place_samples` cover the options
+//! of tasks.
 
 use std::sync::Arc;
 
@@ -119,7 +119,7 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         | FrameKind::SubmitInfo
         | FrameKind::ProjectInfo
         | FrameKind::Follow
-        | FrameKind::TaskStates => crate::later_samples::master_state_samples(kind),
+        | FrameKind::TaskStates => crate::option_samples::master_state_samples(kind),
         FrameKind::Activity | FrameKind::Inspect | FrameKind::InspectReply => {
             crate::view_samples::of(kind)
         }
@@ -144,7 +144,7 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         | FrameKind::CallingTask => crate::update_samples::of(kind),
         FrameKind::Reserve => crate::reserve_samples::reserve(),
         FrameKind::WithdrawReserves => vec![muster_proto::wire::WithdrawReserves {}.into()],
-        FrameKind::Pools => vec![crate::later_samples::pools().into()],
+        FrameKind::Pools => vec![crate::option_samples::pools().into()],
         FrameKind::TimeLeft => time_left(),
         FrameKind::PoolCapacity => vec![Frame::from(PoolCapacity { workers: 300 })],
         FrameKind::Demand => vec![demand(&[], "")],
@@ -196,8 +196,8 @@ pub fn path(text: &str) -> RelPath {
     RelPath::new(text).expect("a good path")
 }
 
-/// Frames that together use every variant that schema 2 added.
-pub fn schema_2_samples() -> Vec<Frame> {
+/// Frames about tasks that run in place.
+pub fn in_place_samples() -> Vec<Frame> {
     let template = Arc::new(template_in_place());
     let mut task = body();
     task.inputs[0].kind = InputKind::File(ATTRIBUTES);
@@ -213,12 +213,12 @@ pub fn schema_2_samples() -> Vec<Frame> {
         Failure::NoInterpreter("/bin/sh\\r".to_owned()),
         Failure::Cancelled,
     ];
-    let ends = failures.clone().map(|failure| AttemptEnd::Ran(schema_2_result(failure)));
+    let ends = failures.clone().map(|failure| AttemptEnd::Ran(in_place_result(failure)));
     let ends = ends.into_iter().chain([AttemptEnd::Lost(Loss::NotServed)]);
     let reports = ends.map(|end| AttemptReport { task: TaskId(1), attempt_no: attempt_no(1), end });
     let outcomes = failures.map(|failure| Outcome {
         task: TaskId(1),
-        kind: OutcomeKind::Ran { attempt_no: attempt_no(1), ran: schema_2_result(failure) },
+        kind: OutcomeKind::Ran { attempt_no: attempt_no(1), ran: in_place_result(failure) },
         attempts: 1,
         site: "site-a".into(),
         output_dir: None,
@@ -246,8 +246,8 @@ pub fn schema_2_samples() -> Vec<Frame> {
     ]
 }
 
-/// Frames that together use every variant that schema 3 added.
-pub fn schema_3_samples() -> Vec<Frame> {
+/// Frames about tasks with checkpoints and software.
+pub fn checkpoint_samples() -> Vec<Frame> {
     let template = Arc::new(Template {
         start_interval: Some(Span::secs(2)),
         checkpoint: true,
@@ -290,8 +290,8 @@ pub fn schema_3_samples() -> Vec<Frame> {
     ]
 }
 
-/// Frames that together use every variant that schema 4 added.
-pub fn schema_4_samples() -> Vec<Frame> {
+/// Frames about tasks with dependencies.
+pub fn dependency_samples() -> Vec<Frame> {
     let kinds = [
         DependencyKind::Succeeded,
         DependencyKind::Failed,
@@ -362,7 +362,7 @@ pub fn template_in_place() -> Template {
 }
 
 /// Returns a failed result whose encoded list of outputs has several kinds of entry.
-fn schema_2_result(failure: Failure) -> Arc<RunResult> {
+fn in_place_result(failure: Failure) -> Arc<RunResult> {
     let base = run_result(Err(failure));
     let kinds = [
         EntryKind::Attributed(ATTRIBUTES),
@@ -546,11 +546,7 @@ pub fn run_result(result: Result<(), Failure>) -> Arc<RunResult> {
 
 fn reports() -> Frame {
     let ends = failures().into_iter().map(|failure| AttemptEnd::Ran(run_result(Err(failure))));
-    let losses = Loss::ALL
-        .into_iter()
-        // Schema 1 has only the variants up to `NotStaged`.
-        .filter(|(loss, _)| *loss <= Loss::NotStaged)
-        .map(|(loss, _)| AttemptEnd::Lost(loss));
+    let losses = Loss::ALL.into_iter().map(|(loss, _)| AttemptEnd::Lost(loss));
     let ends = [AttemptEnd::Ran(run_result(Ok(())))].into_iter().chain(ends).chain(losses);
     let reports = ends.zip(1..).map(|(end, task)| AttemptReport {
         task: TaskId(task),

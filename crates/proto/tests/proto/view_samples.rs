@@ -140,6 +140,5 @@ fn site() -> SiteActivity {
         )],
         paused_pools: vec!["gpu".to_owned()],
         is_silent: true,
-        is_estimate: false,
     }
 }

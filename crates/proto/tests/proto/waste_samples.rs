@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::wire::{
-    Backlog, CutAttempt, EndedPoolJob, Frame, GrowablePool, JobEnd, JobEndCause, JobEnded,
-    Outcomes, Pools,
+    Backlog, CutAttempt, EndedPoolJob, Frame, FreeShape, GrowablePool, JobEnd, JobEndCause,
+    JobEnded, Outcomes, Pools, Startable,
 };
-use muster_proto::{MasterId, Span, TaskId};
+use muster_proto::{MasterId, Span, TaskId, TemplateId};
 
-use crate::golden::{decoded, encoded, golden};
+use crate::golden::{NEW_WIRE_VERSION, decoded, encoded, golden};
 use crate::samples::{attempt_no, run_result};
 
 #[test]
@@ -28,18 +28,24 @@ fn host_and_job_frames_match_golden_files() {
         OutcomeKind::GivenUp(Failure::OutlastsJobs(job_end(JobEndCause::TimeLimit))),
         OutcomeKind::Ran { attempt_no: attempt_no(1), ran: moved_result },
     ]);
-    for frame in [pools, outcomes] {
-        let name = format!("{:03}-{:?}-jobs.10.hex", frame.kind() as u16, frame.kind());
-        golden(&name, &[encoded(&frame)], "a released payload is frozen");
-        assert_eq!(decoded(&encoded(&frame)), Some(frame));
-    }
+    let frames = [pools, outcomes];
+    let bytes = frames.each_ref().map(encoded);
+    golden("jobs.hex", &bytes, NEW_WIRE_VERSION);
+    assert_eq!(bytes.map(|bytes| decoded(&bytes)), frames.map(Some));
 }
 
 pub fn backlog() -> Frame {
     Frame::from(Backlog {
         master: MasterId(9),
-        free_cores: 256,
-        startable: None,
+        startable: Startable {
+            shapes: vec![FreeShape {
+                cores_milli: 2_000,
+                memory_bytes: 1 << 33,
+                workers: 3,
+                ..FreeShape::default()
+            }],
+            unfit: vec![TemplateId(7)],
+        },
         tasks: vec![TaskId(3), TaskId(300)],
     })
 }
@@ -59,8 +65,7 @@ pub fn job_ends() -> Vec<Frame> {
             run_time: Span::secs(3_500),
         }],
     };
-    // The golden file has the causes of wire version 10.
-    JobEndCause::ALL[..4].iter().copied().map(frame).map(Frame::from).collect()
+    JobEndCause::ALL.iter().copied().map(frame).map(Frame::from).collect()
 }
 
 pub fn job_end(cause: JobEndCause) -> JobEnd {

@@ -61,8 +61,12 @@ pub fn join_with_free_name(
     let base_name = default_name();
     let mut result = join_as(dir, token, &base_name, replace_keys);
     for number in 2..=NUMBERED_NAMES_MAX {
-        if !matches!(&result, Err(JoinError::Identity(IdentityError::Refused(refusal))) if refusal.is_name_taken())
-        {
+        if !matches!(
+            &result,
+            Err(JoinError::Identity(IdentityError::Refused(
+                muster_proto::certificates::CertificateRefusal::NameTaken(_)
+            )))
+        ) {
             break;
         }
         // Truncate the base name, so that the result fits the limit of 64 bytes.

@@ -22,7 +22,7 @@ use muster_proto::TaskId;
 use muster_proto::logs::load_history::{LoadHistory, LoadSample};
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::phase::{Phase, PhaseCounts};
-use muster_proto::reason::{Note, NoteKind, Sentence, without_symptoms};
+use muster_proto::reason::{Note, Sentence, without_symptoms};
 use muster_proto::wire::{Overview, SiteActivity, StatusReply, SubmitProgress};
 
 use self::site_state::{Severity, site_linked_by_tcp};
@@ -107,7 +107,7 @@ impl LiveProject {
     }
 
     /// Returns the notes that a view lists, the most severe first. Omits the `share_notes`, and
-    /// notes that a site's state replaces. Adds a note if the number of running tasks is an estimate.
+    /// notes that a site's state replaces.
     pub fn notices(&self) -> Vec<Sentence<Note>> {
         let is_in_site_state = |note: &Sentence<Note>| {
             site_linked_by_tcp(note)
@@ -116,8 +116,6 @@ impl LiveProject {
         let notes = self.notes().filter(|note| !note.is_share() && !is_in_site_state(note));
         let mut notices = Vec::from_iter(notes.cloned());
         notices.sort_by_key(|note| Reverse(Severity::of(note)));
-        let is_estimate = self.phases().running > 0 && self.overview.status.is_estimate();
-        notices.extend(is_estimate.then(|| NoteKind::RunningEstimated.into()));
         notices
     }
 

@@ -115,7 +115,7 @@ impl LimitChecker {
                         .get(attempt.key)
                         // A task that recomputes a lost output shares the original task's limits
                         // through the submit ID in `template.submit`. Skip it if there is no such
-                        // ID, as with older clients.
+                        // ID.
                         .filter(|entry| {
                             entry.origin != Origin::Recomputation
                                 || entry.description.template.submit.is_some()

@@ -75,7 +75,9 @@ impl Transcript {
             return Some(format!("{kind:?}"));
         }
         if let Frame::Backlog(backlog) = frame {
-            let free = backlog.free_cores;
+            let shapes = backlog.startable.shapes.iter();
+            let free: u64 = shapes.map(|shape| shape.cores_milli * u64::from(shape.workers)).sum();
+            let free = free.div_ceil(1_000);
             let tasks = &backlog.tasks;
             let task_ids = Vec::from_iter(tasks.iter().map(|task| task.0));
             let line = format!("{kind:?} {task_ids:?} with {free} free cores");

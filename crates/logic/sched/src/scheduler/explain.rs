@@ -132,12 +132,6 @@ impl Scheduler {
             .is_some_and(|(task, other)| task.class == other.class && task.state.child().is_none())
     }
 
-    /// Returns the cores that a task asks for, in thousandths; 0 if it is not known.
-    pub fn cores_milli_of(&self, key: TaskKey) -> u32 {
-        let class = self.tasks.find(key).map(|task| self.classes.get(self.tasks.get(task).class));
-        class.map_or(0, |class| class.spec.request.resources.cores_milli)
-    }
-
     /// Returns the GPUs that a task occupies, in thousandths.
     pub fn gpus_milli_of(&self, key: TaskKey) -> u64 {
         let request = self

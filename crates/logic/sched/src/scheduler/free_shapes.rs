@@ -99,9 +99,6 @@ pub(super) struct SiteReport {
     /// For each person, the master of their tasks in `waiting`, and the resources that these tasks
     /// request in total.
     pub waiting_by_person: BTreeMap<SubmitterIndex, (MasterId, ResourceSum)>,
-    /// False if the foreman runs an earlier release that reports only its number of free cores.
-    /// These cores are then treated as one shape with unlimited memory.
-    pub has_shapes: bool,
     /// Whether the `reservation` module has yet to process this report.
     pub is_new: bool,
     /// The reported shapes, minus the tasks in `leased_since_report`.
@@ -140,7 +137,7 @@ impl Scheduler {
             return;
         };
         let mut free = FreeShapes::default();
-        for shape in frame.free_shapes().iter() {
+        for shape in &frame.startable.shapes {
             free.add(ResourceSum::from(shape), shape.workers);
         }
         let master = frame.master;
@@ -167,7 +164,7 @@ impl Scheduler {
         report.unfit_steps.retain(|(owner, _)| *owner != master);
         report.unfit_steps.extend(all_unfit.map(|class| (master, class.step)));
         (report.free, report.leased_since_report) = (free, SmallMap::new());
-        (report.has_shapes, report.is_new) = (frame.startable.is_some(), true);
+        report.is_new = true;
         report.waiting.insert(master, tasks.iter().map(|task| self.tasks.get(*task).key).collect());
         report.waiting.retain(|_, keys| !keys.is_empty());
         if report.waiting.is_empty() {

@@ -8,7 +8,7 @@
 //!
 //! A parent can tell from its own counts whether tasks are waiting at a worker. It cannot tell for
 //! a foreman, whose site also serves other masters. A foreman therefore reports its *backlog*: the
-//! tasks that wait for a slot anywhere below it. Foremen on earlier releases send no reports.
+//! tasks that wait for a slot anywhere below it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -124,13 +124,11 @@ impl Scheduler {
 
     /// Returns whether a leased task may be recalled in order to move it to `child`.
     ///
-    /// A foreman on an earlier release does not report its free resources in detail, so the task
-    /// might have to wait there too. Such a foreman is therefore a valid target only for a task
-    /// that has not moved before.
+    /// If a foreman has not reported its free resources yet, the task might have to wait there too.
+    /// That foreman is therefore a valid target only for a task that has not moved before.
     pub(super) fn may_move_to(&self, task: TaskIndex, child: ChildIndex) -> bool {
         let target = self.children.get(child);
-        let has_known_free_slots = target.kind == ChildKind::Worker
-            || target.report.as_ref().is_some_and(|report| report.has_shapes);
+        let has_known_free_slots = target.kind == ChildKind::Worker || target.report.is_some();
         let recalled = self.recalled.get(&self.tasks.get(task).key);
         let returned_at = recalled.and_then(|recalled| recalled.returned_at);
         returned_at.is_none_or(|at| has_known_free_slots && at + MOVE_INTERVAL_MIN <= self.now)
@@ -295,7 +293,7 @@ impl Scheduler {
             let keys = report.waiting.values().flatten();
             return keys.filter_map(|key| self.task_at(*key, index)).collect();
         }
-        // Foremen on earlier releases send no reports, so any of their tasks may be waiting.
+        // Until a foreman has sent its first report, any of its tasks may be waiting.
         let is_foreman = child.kind == ChildKind::Foreman;
         if !is_foreman && child.prefetched_leases() == 0 {
             return Vec::new();

@@ -328,7 +328,7 @@ fn check_pools(status: &StatusReply, steps: &mut Steps) {
     }
 }
 
-/// Reports TCP fallbacks, older releases and the next certificate expiry.
+/// Reports TCP fallbacks and the next certificate expiry.
 fn check_notes(project: &str, status: &StatusReply, steps: &mut Steps) {
     for note in &status.notes {
         let Some(kind) = note.typed().map(|typed| &typed.kind) else {
@@ -337,8 +337,6 @@ fn check_notes(project: &str, status: &StatusReply, steps: &mut Steps) {
         let text = format!("{project}: {note}");
         if matches!(kind, NoteKind::LinkByTcp { .. }) {
             steps.warn("link", text);
-        } else if matches!(kind, NoteKind::ListsNoWorkers { .. } | NoteKind::RunningEstimated) {
-            steps.warn("version", text);
         }
     }
     if let Some(left_ms) = status.certificates_left.map(|left| left.0 / 1_000) {

@@ -161,7 +161,6 @@ impl Draw {
             losses: self.list_of(7, |draw| (draw.text(20), draw.number())),
             links: self.list_of(200, Self::link),
             notes: self.list_of(4, |draw| Sentence::Text(draw.text(200))),
-            pool_notes: self.list_of(4, Self::name).into(),
             cache: Box::new(self.cache()),
             sites: self.list_of(50, Self::site),
 

@@ -304,7 +304,7 @@ impl Authority {
             }
             let is_taken = invitation.name.is_none()
                 && self.is_name_taken(invitation.role, &wanted.name, applicant)?;
-            Ok(is_taken.then(|| CertificateRefusal::name_taken(&wanted.name)))
+            Ok(is_taken.then(|| CertificateRefusal::NameTaken(wanted.name.clone())))
         };
         let invitation = match self.redeem(signer, applicant, check)? {
             Ok(invitation) => invitation,

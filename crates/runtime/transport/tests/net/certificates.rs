@@ -305,7 +305,10 @@ async fn taken_name_is_refused_without_consuming_the_invitation() {
     let token = federation.invite(Role::Submitter, "people", 60_000);
     // Names are compared ignoring case, and "owner" is reserved.
     for name in ["alex", "ALEX", "owner"] {
-        assert!(expect_refusal(join(&token, &address, None, name).await).is_name_taken(), "{name}");
+        assert_eq!(
+            expect_refusal(join(&token, &address, None, name).await),
+            CertificateRefusal::NameTaken(name.to_owned())
+        );
     }
     let joined = join(&token, &address, None, "alex-2").await.unwrap();
     assert_eq!(joined.peer().name, "alex-2");
@@ -396,7 +399,10 @@ async fn an_expired_invitation_frees_its_name() {
     let token = federation.invite(Role::Submitter, "people", 60_000);
     let address = [federation.address()];
 
-    assert!(expect_refusal(join(&token, &address, None, "kim").await).is_name_taken());
+    assert_eq!(
+        expect_refusal(join(&token, &address, None, "kim").await),
+        CertificateRefusal::NameTaken("kim".to_owned())
+    );
     join(&token, &address, None, "alex").await.unwrap();
 }
 

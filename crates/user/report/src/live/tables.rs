@@ -72,9 +72,7 @@ pub fn workers<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Table {
     for worker in workers {
         let used = &worker.used;
         let capacity = &worker.shape;
-        let format_usage = |used: String, total: String| {
-            format!("{} of {total}", if worker.is_estimate { DASH } else { &used })
-        };
+        let format_usage = |used: String, total: String| format!("{used} of {total}");
         let gpus = (capacity.gpus > 0)
             .then(|| format_usage(used.gpus.to_string(), capacity.gpus.to_string()));
         table.push([
@@ -89,7 +87,7 @@ pub fn workers<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Table {
             or_dash(&time_left_of(worker)),
             count(worker.running().count() as u64),
             or_dash(&describe_tasks(worker)),
-            or_dash(&release_of(worker)),
+            or_dash(&worker.release),
         ]);
     }
     table
@@ -106,14 +104,13 @@ pub fn workers_csv<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Str
         let capacity = &worker.shape;
         let pool = pool_of_worker(&key.name).unwrap_or_default();
         let names = [&key.name, &key.site, &worker.host, pool, &worker.batch_job];
-        let unless_estimated = |amount: f64| (!worker.is_estimate).then_some(amount);
         let numbers = [
             Some(f64::from(capacity.cores_milli) / 1e3),
-            unless_estimated(f64::from(used.cores_milli) / 1e3),
+            Some(f64::from(used.cores_milli) / 1e3),
             Some(capacity.memory_bytes as f64),
-            unless_estimated(used.memory_bytes as f64),
+            Some(used.memory_bytes as f64),
             Some(capacity.gpus.into()),
-            unless_estimated(used.gpus.into()),
+            Some(used.gpus.into()),
             worker.time_left.map(|remaining| remaining.as_secs_f64().floor()),
             Some(worker.running().count() as f64),
         ];
@@ -131,15 +128,6 @@ pub fn worker_matches(worker: &WorkerInfo, search_text: &str) -> bool {
     let full_name = format!("{}/{}", worker.key.site, worker.key.name);
     let texts = [&full_name, &worker.host, &worker.batch_job];
     search_text.split_whitespace().all(|word| texts.iter().any(|text| text.contains(word)))
-}
-
-/// Formats a worker's release. Releases before 0.4.0 report only a wire version.
-fn release_of(worker: &WorkerInfo) -> String {
-    if worker.release.is_empty() && worker.wire_version != 0 {
-        format!("wire version {}", worker.wire_version)
-    } else {
-        worker.release.clone()
-    }
 }
 
 /// Formats a worker's remaining time, or returns an empty string if it has no time limit.

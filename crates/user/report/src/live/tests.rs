@@ -7,6 +7,8 @@ use muster_proto::{MasterId, Peer, Role, Span};
 
 use super::federation::{CatalogView, Federation};
 use super::metrics::{MetricsFormat, metrics};
+use muster_proto::reason::NoteKind;
+
 use super::*;
 
 pub(super) fn project(status: StatusReply) -> LiveProject {

@@ -47,7 +47,6 @@ pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
             "failed": status.failed,
         },
         "phases": status.phases(),
-        "is_estimate": status.is_estimate(),
         "activity": status.activity.iter().flat_map(|activity| &activity.sites).map(activity_json).collect::<Vec<_>>(),
         "losses": losses,
         "links": links,
@@ -235,7 +234,7 @@ mod tests {
         let notes = [
             NoteKind::Drained { name }.into(),
             NoteKind::MasterDiskFull.into(),
-            Sentence::Text("of another release".to_owned()),
+            Sentence::Text("plain text".to_owned()),
         ];
 
         let texts = note_texts(&notes);

@@ -1,4 +1,5 @@
-//! Sample frames for the golden-file tests, covering schemas 6 to 9.
+//! Sample frames for the golden-file tests, covering the options of tasks and the state of a
+//! master.
 
 use std::sync::Arc;
 
@@ -20,8 +21,8 @@ use muster_proto::{AttemptNo, Epoch, Incarnation, MasterId, Resources, Span, Tas
 use crate::failure_samples::exhausted;
 use crate::samples::{body, demand, path, run_result, template_in_place};
 
-/// Returns frames that use the fields added in schema 6.
-pub fn schema_6_samples() -> Vec<Frame> {
+/// Returns frames about a lack of memory and features.
+pub fn memory_samples() -> Vec<Frame> {
     let outcomes = Outcomes {
         outcomes: vec![Outcome {
             task: TaskId(302),
@@ -36,8 +37,8 @@ pub fn schema_6_samples() -> Vec<Frame> {
     vec![outcomes.into(), demand(&["node7"], "matlab x86-64-v3")]
 }
 
-/// Returns frames that use the fields added in schema 7.
-pub fn schema_7_samples() -> Vec<Frame> {
+/// Returns frames with measurements.
+pub fn measured_samples() -> Vec<Frame> {
     let mut result = run_result(Ok(()));
     Arc::make_mut(&mut result).measured = ResourceUsage {
         read_bytes: 4_096,
@@ -88,8 +89,8 @@ pub fn schema_7_samples() -> Vec<Frame> {
     vec![reports.into(), outcomes.into(), offer.into()]
 }
 
-/// Returns frames that use the fields added in schema 8.
-pub fn schema_8_samples() -> Vec<Frame> {
+/// Returns frames about pools.
+pub fn pool_samples() -> Vec<Frame> {
     let mut status = StatusReply::default();
     (status.failed, status.pools) = (3, pools().pools.into());
     vec![status.into()]
@@ -108,7 +109,7 @@ pub fn pools() -> Pools {
 
 const KEY: SubmitKey = SubmitKey([7; 16]);
 
-/// Returns a submit that uses every setting of wire version 8.
+/// Returns a submit that uses many settings.
 fn submit_with_settings() -> Submit {
     let software = body().inputs.first().cloned().map(Box::new);
     let template = Template {
@@ -129,8 +130,8 @@ fn submit_with_settings() -> Submit {
     Submit { template: Arc::new(template), tasks: vec![task], ..Submit::default() }
 }
 
-/// Returns frames that together use the tagged fields of schema 9.
-pub fn schema_9_samples() -> Vec<Frame> {
+/// Returns frames that together use the tagged fields of tasks and results.
+pub fn submit_samples() -> Vec<Frame> {
     let base = "/data".to_owned();
     let path = "out".to_owned();
     let signature = Signature([8; 16]);
