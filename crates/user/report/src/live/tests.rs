@@ -1,5 +1,6 @@
 //! Tests of the live pages and metrics, with hostile names and large federations.
 
+use muster_proto::reason::NoteKind;
 use muster_proto::wire::{
     ActivitySummary, LinkStatus, Load, ReserveState, ReserveStatus, StatusReply, WaitingQueue,
 };
@@ -7,8 +8,6 @@ use muster_proto::{MasterId, Peer, Role, Span};
 
 use super::federation::{CatalogView, Federation};
 use super::metrics::{MetricsFormat, metrics};
-use muster_proto::reason::NoteKind;
-
 use super::*;
 
 pub(super) fn project(status: StatusReply) -> LiveProject {
