@@ -314,8 +314,8 @@ fn large_uploads_and_downloads_survive_a_lossy_link() {
         ..NetworkConditions::GOOD
     };
     let link = UdpProxy::start_with(master.address().parse().unwrap(), 1, conditions).unwrap();
-    let three_segments = 3 * muster_transfer::SEGMENT_BYTES;
-    let inputs = [("a", three_segments), ("b", 17_000_001), ("c", 10)]
+    let three_stripes = 3 * muster_transfer::STRIPE_BYTES;
+    let inputs = [("a", three_stripes), ("b", 17_000_001), ("c", 10)]
         .map(|(name, bytes)| (name, Rng::new(bytes).bytes(bytes)));
     inputs.iter().for_each(|(name, contents)| fixture.write(name, contents));
 
