@@ -36,15 +36,15 @@ fn assert_golden(name: &str, actual: &str) {
 #[test]
 fn exported_journals_keep_their_names() {
     let fixture = Fixture::new();
-    // Each role with its golden files. A name such as `2-submitted.1` gives the record type's
+    // Each role with its golden files. A name such as `2-submitted.9` gives the record type's
     // number and name, and then its format version.
     let journals: [(&str, &[&str]); 3] = [
         (
             "master",
             &[
                 "1-opened.1",
-                "2-submitted.1",
-                "3-accounted.1",
+                "2-submitted.9",
+                "3-accounted.9",
                 "4-delivered.1",
                 "5-leased.1",
                 "6-cleared.1",
@@ -56,7 +56,7 @@ fn exported_journals_keep_their_names() {
             "foreman",
             &[
                 "1-met.1",
-                "2-spooled.1",
+                "2-spooled.9",
                 "3-released.1",
                 "4-leased.1",
                 "5-cleared.1",

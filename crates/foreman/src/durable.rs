@@ -9,6 +9,5 @@
 
 pub(crate) mod event;
 pub(crate) mod journal;
-pub(crate) mod legacy;
 pub(crate) mod reserves;
 pub(crate) mod spool;

@@ -47,8 +47,7 @@
 //! - Which attempt continues when a child reconnects: `attempts/long_attempts.rs`.
 //! - Tasks that are leased before their predecessors finish: `attempts/leases_ahead.rs`.
 //! - When the site starts its reserves: `reserves.rs`.
-//! - What is recorded when a task ends: `durable/spool.rs`. `durable/legacy.rs` reads the records
-//!   of earlier releases.
+//! - What is recorded when a task ends: `durable/spool.rs`.
 //! - Outputs in the site's storage: `files/data_writes.rs`.
 //! - The ledger of core time, and its limits: `usage.rs` and `budgets.rs`.
 //! - Handling a full disk: `files/full_disk.rs`.

@@ -21,7 +21,6 @@ mod failure_counts;
 pub(crate) mod fan_in;
 pub(crate) mod identity;
 pub(crate) mod key_table;
-pub(crate) mod legacy;
 pub(crate) mod lineage;
 pub(crate) mod needed_files;
 pub(crate) mod open_destinations;

@@ -48,7 +48,6 @@
 //! - `muster retry`: `users/retry.rs` and `users/amend.rs`.
 //! - Whether a reported result is accepted: `attempts/verdict.rs`.
 //! - What is recorded when a task ends: `router/outcomes.rs` and `durable/event.rs`.
-//!   `durable/legacy.rs` reads the records of earlier releases.
 //! - Lost and interrupted attempts: `attempts/losses.rs` and `attempts/checkpoints.rs`.
 //! - Automatic retries with more resources: `attempts/second_tries.rs`. For tasks that outlast
 //!   their batch jobs, see `attempts/job_ends.rs`.
@@ -103,7 +102,7 @@ pub use durable::lineage::{Lineage, MadeOutputs, Maker};
 pub use durable::needed_files::NeededFile;
 pub use durable::predecessor_results::LeasedAhead;
 pub use durable::recomputed::Recomputed;
-pub use durable::snapshot::{Counters, StatePart};
+pub use durable::snapshot::{Counters, Never, StatePart};
 pub use durable::state::{DurableState, OpenTask, Session, SharedTemplate, SiteOutput};
 pub use durable::undelivered::UndeliveredOutcomes;
 pub use durable::updates::{LaterTasks, MovedTasks, TaskSeries};

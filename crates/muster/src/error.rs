@@ -1,9 +1,6 @@
 //! Errors that several commands share. All others are defined where they arise.
 
-use std::path::PathBuf;
-
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
-use muster_proto::machine::InvalidRecord;
 
 pub use muster_node::runtime::SystemError;
 
@@ -15,28 +12,6 @@ pub struct JsonError(#[source] pub serde_json::Error);
 impl Diagnostic for JsonError {
     fn code(&self) -> &'static str {
         "MU0106"
-    }
-}
-
-/// A journal holds a record that this release cannot read.
-#[derive(Debug, thiserror::Error)]
-#[error("record {record} of {}: {source}", path.display())]
-pub struct RecordError {
-    /// The journal's directory.
-    pub path: PathBuf,
-    /// The record's number.
-    pub record: u64,
-    pub source: InvalidRecord,
-}
-
-impl Diagnostic for RecordError {
-    fn code(&self) -> &'static str {
-        "MU0402"
-    }
-
-    fn exit_code(&self) -> ExitCode {
-        // `muster journal` reuses this exit code for a damaged journal.
-        ExitCode::TimedOut
     }
 }
 

@@ -84,24 +84,13 @@ pub fn lock_unused_state_dir() -> Result<(PathBuf, DirLock), CommandError> {
     let host = host_name();
     for n in 1..=WORKERS_PER_HOST_MAX {
         let dir = workers.join(format!("{host}-{n}"));
-        migrate_legacy_dir(&workers.join(n.to_string()), &dir);
+        muster_migrate::account::reuse_worker_dir(&dir, n);
         dirs::create_private(&dir).map_err(|source| FileError::new(&dir, source))?;
         if let Ok(lock) = DirLock::acquire(&dir) {
             return Ok((dir, lock));
         }
     }
     Err(TooManyWorkers.into())
-}
-
-/// Migrates an unused state directory from an earlier release, whose paths had no host name.
-fn migrate_legacy_dir(legacy: &Path, dir: &Path) {
-    if legacy.exists()
-        && !dir.exists()
-        && let Ok(_lock) = DirLock::acquire(legacy)
-    {
-        // If the rename fails, the worker starts with an empty cache.
-        fs::rename(legacy, dir).ok();
-    }
 }
 
 /// All default state directories are in use.
@@ -117,23 +106,3 @@ impl Diagnostic for TooManyWorkers {
 
 /// Maximum number of workers per user and host that can run without `--state-dir`.
 const WORKERS_PER_HOST_MAX: u32 = 1_024;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn legacy_directory_is_migrated_once_unlocked() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let legacy = dir.path().join("1");
-        let new = dir.path().join("node7-1");
-        fs::create_dir(&legacy).expect("a directory");
-        fs::write(legacy.join("cached"), "a file").expect("the file is written");
-        let lock = DirLock::acquire(&legacy).expect("the legacy directory is not locked yet");
-        migrate_legacy_dir(&legacy, &new);
-        assert!(!new.exists());
-        drop(lock);
-        migrate_legacy_dir(&legacy, &new);
-        assert!(new.join("cached").exists() && !legacy.exists());
-    }
-}

@@ -5,8 +5,7 @@
 //! performs no IO and reads no clock, so every other crate may depend on it.
 //!
 //! Start with [`task`] and [`outcome`], then [`wire`] (messages), then [`machine`] (state
-//! machines). [`tagged`] lets types add fields compatibly, and [`legacy`] has the formats of
-//! earlier releases.
+//! machines). [`tagged`] lets types add fields compatibly.
 //!
 //! # Terms
 //!
@@ -76,7 +75,7 @@
 //! - The data of `muster status`: `StatusReply` in `wire/status.rs`.
 //! - The lines of the event log: `logs/event.rs` and `logs/task_record.rs`.
 //! - Files and limits in a result: `outcome/files.rs` and `outcome/lower_limit.rs`, encoded by
-//!   `legacy/outputs.rs`.
+//!   `outcome/output_list.rs`.
 //!
 //! # Adding a frame
 //!
@@ -105,7 +104,6 @@ pub mod earlier_work;
 pub mod features;
 pub mod fit;
 mod ids;
-pub mod legacy;
 pub mod limits;
 pub mod logs;
 pub mod machine;

@@ -4,6 +4,7 @@
 mod files;
 mod lost_files;
 mod lower_limit;
+pub mod output_list;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,9 +15,9 @@ use serde::{Deserialize, Serialize};
 pub use files::{DropReason, DroppedFile, OutputModes, Packing, ReturnedFile};
 pub use lower_limit::{LowerLimit, ProcessLimit};
 
+use self::output_list::ListLayout;
 use crate::digest::Digest;
 use crate::ids::{AttemptNo, TaskId};
-use crate::legacy::outputs::{self as output_list, ListLayout};
 use crate::limits::NAME_BYTES_MAX;
 use crate::path::RelPath;
 use crate::submit::OutputDir;
@@ -302,7 +303,6 @@ tagged_fields!(ResourceUsage {
     fixed: [wall, cpu, rss_bytes_max, read_bytes, written_bytes, disk_bytes, processor_level],
     required: [],
     ignorable: [ended_ms, cores_milli],
-    json: crate::legacy::outcome::Measured,
 });
 
 /// The contents of a standard stream.

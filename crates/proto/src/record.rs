@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use crate::machine::InvalidRecord;
 use crate::tagged::{self, DecodeError};
 
-/// The schema of records that have not changed since the first release.
+/// The schema of records without tagged fields.
 pub const PLAIN: u8 = 1;
 /// The schema of records that contain tasks or results, which can be extended with [tagged
 /// fields](crate::tagged).

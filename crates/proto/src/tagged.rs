@@ -28,16 +28,13 @@ use crate::wire::bounded_decoder;
 /// separate fields.
 ///
 /// In JSON, the struct is an ordinary object. `field as "name"` sets the JSON key of a fixed field.
-/// With `json: Type`, the struct is converted to `Type`, whose fields are written in place of the
-/// fixed fields.
 #[macro_export]
 macro_rules! tagged_fields {
     ($name:ident {
         fixed: [$($fixed:ident $(as $fixed_name:literal)? $(+ [$($joined:ident),*] via $codec:ident)?),* $(,)?],
         required: [$($required:ident),* $(,)?],
         ignorable: [$($ignorable:ident),* $(,)?]
-        $(, retired: [$($retired:ident),*])?
-        $(, json: $json:ty)? $(,)?
+        $(, retired: [$($retired:ident),*])? $(,)?
     }) => {
         #[allow(unused_imports, unused_mut, clippy::match_single_binding, reason = "some types have no tagged field yet")]
         const _: () = {
@@ -48,43 +45,22 @@ macro_rules! tagged_fields {
             // The number of encoded elements: each fixed field, plus the list of tagged fields.
             const LENGTH: usize = [$(stringify!($fixed),)* "tagged"].len();
 
-            /// Serializes the value as a map from field names to values, for JSON.
-            struct Named<'a> {
-                value: &'a $name,
-                has_fixed: bool,
-            }
-
-            impl serde::Serialize for Named<'_> {
-                fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-                    let $name { $($fixed, $($($joined,)*)?)* $($required,)* $($ignorable,)* } = self.value;
-                    $($(let $fixed = &$codec::join($fixed, $($joined),*);)?)*
-                    let mut map = serializer.serialize_map(None)?;
-                    if self.has_fixed {
-                        // `[..][0]` picks the name after `as` if given, else the field name.
-                        $(map.serialize_entry([$($fixed_name,)? stringify!($fixed)][0], $fixed)?;)*
-                    }
-                    $(if !is_default($required) {
-                        map.serialize_entry(stringify!($required), $required)?;
-                    })*
-                    $(if !is_default($ignorable) {
-                        map.serialize_entry(stringify!($ignorable), $ignorable)?;
-                    })*
-                    map.end()
-                }
-            }
-
             impl serde::Serialize for $name {
                 fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-                    $(if serializer.is_human_readable() {
-                        let tagged = Named { value: self, has_fixed: false };
-                        let both = $crate::tagged::Merged(<$json>::from(self), tagged);
-                        return both.serialize(serializer);
-                    })?
-                    if serializer.is_human_readable() {
-                        return Named { value: self, has_fixed: true }.serialize(serializer);
-                    }
                     let $name { $($fixed, $($($joined,)*)?)* $($required,)* $($ignorable,)* } = self;
                     $($(let $fixed = &$codec::join($fixed, $($joined),*);)?)*
+                    if serializer.is_human_readable() {
+                        let mut map = serializer.serialize_map(None)?;
+                        // `[..][0]` picks the name after `as` if given, else the field name.
+                        $(map.serialize_entry([$($fixed_name,)? stringify!($fixed)][0], $fixed)?;)*
+                        $(if !is_default($required) {
+                            map.serialize_entry(stringify!($required), $required)?;
+                        })*
+                        $(if !is_default($ignorable) {
+                            map.serialize_entry(stringify!($ignorable), $ignorable)?;
+                        })*
+                        return map.end();
+                    }
                     let fields = Fields::default()
                         $(.with(stringify!($required), true, $required))*
                         $(.with(stringify!($ignorable), false, $ignorable))*;
@@ -266,24 +242,6 @@ impl<'de> FieldRef<'de> {
         let name = self.name.escape_debug().take(NAME_BYTES_MAX);
         UNKNOWN_FIELD.set(Some(name.collect()));
         Err(E::custom("an unknown field"))
-    }
-}
-
-/// Serializes the fields of two values as one JSON object.
-#[doc(hidden)]
-#[derive(Debug)]
-pub struct Merged<A, B>(pub A, pub B);
-
-impl<A: Serialize, B: Serialize> Serialize for Merged<A, B> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        #[derive(Serialize)]
-        struct Both<A, B> {
-            #[serde(flatten)]
-            one: A,
-            #[serde(flatten)]
-            other: B,
-        }
-        Both { one: &self.0, other: &self.1 }.serialize(serializer)
     }
 }
 

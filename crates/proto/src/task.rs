@@ -38,7 +38,7 @@ use crate::path::RelPath;
 use crate::resources::Resources;
 use crate::submit::{OutputDir, SubmitKey};
 use crate::time::Span;
-use crate::{legacy, tagged_fields};
+use crate::tagged_fields;
 
 /// The settings that many tasks share. A template is sent once over each link, and tasks refer to
 /// it by id.
@@ -190,7 +190,6 @@ tagged_fields!(Template {
         has_image
     ],
     retired: [body_needs],
-    json: legacy::task::Template,
 });
 
 /// The settings that are specific to one task.
@@ -220,10 +219,9 @@ pub struct TaskBody {
 }
 
 tagged_fields!(TaskBody {
-    fixed: [argv, inputs, outputs],
+    fixed: [argv as "words", inputs, outputs],
     required: [dependencies, software, progress, direct_inputs],
     ignorable: [output_dir, destinations],
-    json: legacy::task::TaskBody,
 });
 
 /// Maximum bytes in a batch job's description.
@@ -711,7 +709,7 @@ fn files_weight<'a>(inputs: impl Iterator<Item = &'a InputFile>, outputs: &[Outp
 
 /// Adds inputs, replacing existing inputs with the same name. Archives do not replace each other,
 /// because they are unpacked side by side.
-pub fn replace_inputs(inputs: &mut Vec<InputFile>, new: &[InputFile]) {
+fn replace_inputs(inputs: &mut Vec<InputFile>, new: &[InputFile]) {
     let names: std::collections::BTreeSet<&RelPath> = new.iter().map(|input| &input.name).collect();
     inputs.retain(|input| input.kind == InputKind::Archive || !names.contains(&input.name));
     inputs.extend_from_slice(new);

@@ -1,4 +1,4 @@
-//! Golden file checks, which ensure that formats from released versions do not change.
+//! Golden file checks, which ensure that stored formats do not change by accident.
 //!
 //! Set `MUSTER_GOLDEN=write` to create missing files. Existing files are never changed.
 
@@ -30,8 +30,8 @@ pub fn assert_golden(path: &Path, actual: &str, advice: &str) {
 pub fn assert_golden_bytes(crate_dir: &str, name: &str, bytes: &[u8]) {
     let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     let path = Path::new(crate_dir).join(format!("tests/golden/{name}.hex"));
-    let advice = "journals of released versions hold these bytes. Give the record the next schema, keep reading this one, \
-                  and commit the new bytes beside it";
+    let advice = "stored journals hold these bytes. Give the record the next schema, and let the \
+                  crate `muster-migrate` convert this one";
     assert_golden(&path, &(digits + "\n"), advice);
 }
 
@@ -57,9 +57,7 @@ pub fn encode(record: &impl Record) -> Vec<u8> {
 /// that decoding rejects missing bytes, extra bytes and a schema (encoding version) above
 /// `newest_schema`.
 ///
-/// `records` pairs each record with its golden file's name, which ends in the file's schema. If the
-/// record named `task.1` now encodes with schema 2, then `task.1.hex` must still decode to the
-/// record, and the new bytes are compared with `task.1-as-2.hex`.
+/// `records` pairs each record with its golden file's name, which ends in the file's schema.
 ///
 /// # Panics
 /// Panics if any record fails a check.
@@ -70,14 +68,7 @@ where
     for (name, record) in records {
         // An encoded record starts with its kind (byte 0) and its schema number (byte 1).
         let bytes = encode(&record);
-        if name.ends_with(&format!(".{}", bytes[1])) {
-            assert_golden_bytes(crate_dir, name, &bytes);
-        } else {
-            let old_bytes =
-                read_hex(&Path::new(crate_dir).join(format!("tests/golden/{name}.hex")));
-            assert_eq!(R::decode(&old_bytes).as_ref(), Ok(&record), "{name}");
-            assert_golden_bytes(crate_dir, &format!("{name}-as-{}", bytes[1]), &bytes);
-        }
+        assert_golden_bytes(crate_dir, name, &bytes);
         assert_eq!(R::decode(&bytes), Ok(record), "{name}");
         let truncated = (0..bytes.len()).map(|length| bytes[..length].to_vec());
         let extended = [&bytes[..], &[0]].concat();

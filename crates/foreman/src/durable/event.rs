@@ -94,8 +94,6 @@ impl Record for SpoolEvent {
         let [kind, schema, payload @ ..] = bytes else {
             return Err(InvalidRecord::Malformed);
         };
-        // Schema 1 is `PLAIN`, the format of the first release. `TAGGED` records can be extended
-        // with optional fields.
         match (*kind, *schema) {
             (1, 1) => read(payload).map(|(master, parent)| SpoolEvent::Met(master, parent)),
             (2, TAGGED) => read(payload).map(SpoolEvent::Spooled),
@@ -109,7 +107,7 @@ impl Record for SpoolEvent {
             (9, 1) => read(payload).map(SpoolEvent::Project),
             (10, TAGGED) => read(payload).map(|(master, event)| SpoolEvent::Reserve(master, event)),
             (11, 1) => read(payload).map(SpoolEvent::Used),
-            (kind, schema) => crate::durable::legacy::decode(kind, schema, payload),
+            (kind, schema) => Err(InvalidRecord::Newer { kind, schema }),
         }
     }
 }

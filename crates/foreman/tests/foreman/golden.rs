@@ -1,6 +1,6 @@
 //! Golden-file tests that pin the encoding of each kind of foreman journal record. A golden file is
-//! named `KIND-NAME.SCHEMA`. For example, `2-spooled.1` holds a record of kind 2 (`Spooled`) in
-//! schema version 1.
+//! named `KIND-NAME.SCHEMA`. For example, `2-spooled.9` holds a record of kind 2 (`Spooled`) in
+//! schema version 9.
 
 use std::sync::Arc;
 
@@ -40,7 +40,7 @@ fn samples() -> Vec<(&'static str, SpoolEvent)> {
     let first_sample = SpoolEvent::Met(MASTER, peer(Role::Master, "m1"));
     let names = [
         "1-met.1",
-        "2-spooled.1",
+        "2-spooled.9",
         "3-released.1",
         "4-leased.1",
         "5-cleared.1",
@@ -87,18 +87,19 @@ fn spooled() -> SpoolEvent {
     SpoolEvent::Spooled(vec![result(1, with_file), result(2, ran(Err(Failure::Signal(9)), &[]))])
 }
 
-/// The encoding that earlier releases wrote must not change.
 #[test]
-fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
+fn records_keep_their_bytes_and_invalid_ones_are_refused() {
     let failure = Failure::Exhausted { resource: Resource::Memory, measured: 300, limit: 200 };
     let key = TaskKey { master: MASTER, task: TaskId(1) };
     let attempt = AttemptId { key, attempt_no: attempt_no(1, 1) };
     let ran = ran(Err(failure), &[]);
     let mut records = samples();
     records.extend(reserve_samples());
-    records.push(("2-spooled.6", SpoolEvent::Spooled(vec![SpooledResult { attempt, ran }])));
+    records
+        .push(("2-spooled-exhausted.9", SpoolEvent::Spooled(vec![SpooledResult { attempt, ran }])));
     let ran = ran_with_measurements();
-    records.push(("2-spooled.7", SpoolEvent::Spooled(vec![SpooledResult { attempt, ran }])));
+    records
+        .push(("2-spooled-measured.9", SpoolEvent::Spooled(vec![SpooledResult { attempt, ran }])));
     // 9 is the newest schema number.
     assert_records(env!("CARGO_MANIFEST_DIR"), records, 9);
 }

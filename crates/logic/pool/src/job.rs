@@ -53,7 +53,6 @@ pub struct Job {
     /// When the job was last cancelled.
     pub cancelled_ms: Option<WallMs>,
     /// How the job's time was spent.
-    #[serde(alias = "hours")]
     pub time: JobTime,
     /// Whether the worker stays even when idle. The pool keeps enough of these jobs to provide
     /// `min_workers`.

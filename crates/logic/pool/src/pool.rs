@@ -30,7 +30,6 @@ pub struct Pool {
     /// The most recently ended jobs, oldest first.
     pub ended: VecDeque<EndedJob>,
     /// How the time of all ended jobs was spent.
-    #[serde(alias = "ended_hours")]
     pub ended_time: JobTime,
     /// Total core time and GPU time allocated to all jobs so far.
     #[serde(default)]
@@ -49,7 +48,6 @@ pub struct Pool {
     #[serde(skip)]
     pub own_host: String,
     /// The error from the last job listing, or empty if it succeeded.
-    #[serde(alias = "silence")]
     pub list_error: String,
     /// Why the pool cannot serve some of the waiting tasks, or empty if it can serve all.
     pub misfit: String,

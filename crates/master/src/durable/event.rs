@@ -2,8 +2,8 @@
 //!
 //! A record is `kind u8 | schema u8 | payload in postcard`. The kind is a hand-assigned number for
 //! each variant of `MasterEvent`, and the schema is the payload's format. Most records are `PLAIN`
-//! (schema 1). Records that contain tasks or results are `TAGGED`, so that fields can be added, and
-//! `legacy` reads their older formats. Golden-file tests pin every encoding.
+//! (schema 1). Records that contain tasks or results are `TAGGED`, so that fields can be added.
+//! Golden-file tests pin every encoding. The kinds 13 and 14 must stay unused.
 
 use std::sync::Arc;
 
@@ -60,12 +60,8 @@ pub enum MasterEvent {
     Retried(Vec<(TaskId, TaskId)>),
     /// These failed tasks can no longer be retried.
     Dropped(Vec<TaskId>),
-    /// A task saved these files, or received them from other tasks. Only earlier releases write
-    /// this event.
-    Continued(TaskId, Vec<InputFile>),
-    /// The listed tasks have no unmet dependencies. Earlier releases also list the inputs that each
-    /// task received from other tasks. This release writes `Received` instead.
-    Ready(Vec<(TaskId, Vec<InputFile>)>),
+    /// The listed tasks have no unmet dependencies.
+    Ready(Vec<TaskId>),
     /// A task receives these outputs of other tasks as inputs.
     Received(TaskId, Vec<MadeInput>),
     /// An attempt is leased before its task's predecessors have finished.
@@ -184,10 +180,6 @@ impl Record for MasterEvent {
             MasterEvent::Retried(tasks) => write(buffer, 9, PLAIN, tasks),
             MasterEvent::Dropped(tasks) => write(buffer, 10, PLAIN, tasks),
             MasterEvent::Drained(windows) => write(buffer, 12, PLAIN, windows),
-            MasterEvent::Continued(task, saved) => {
-                write(buffer, 13, TAGGED, &(task, saved));
-            }
-            MasterEvent::Ready(tasks) => write(buffer, 14, TAGGED, tasks),
             MasterEvent::SubmittedBy(first, last, name) => {
                 write(buffer, 15, PLAIN, &(first, last, name));
             }
@@ -220,6 +212,7 @@ impl Record for MasterEvent {
                 write(buffer, 41, TAGGED, &(session, later));
             }
             MasterEvent::OutputsLost(files) => write(buffer, 42, PLAIN, files),
+            MasterEvent::Ready(tasks) => write(buffer, 43, PLAIN, tasks),
             MasterEvent::Restored(part) => write(buffer, 11, TAGGED, part),
         }
     }
@@ -240,8 +233,6 @@ impl Record for MasterEvent {
             (9, 1) => read(payload).map(MasterEvent::Retried),
             (10, 1) => read(payload).map(MasterEvent::Dropped),
             (12, 1) => read(payload).map(MasterEvent::Drained),
-            (13, TAGGED) => read(payload).map(|(task, saved)| MasterEvent::Continued(task, saved)),
-            (14, TAGGED) => read(payload).map(MasterEvent::Ready),
             (15, 1) => {
                 read(payload).map(|(first, last, name)| MasterEvent::SubmittedBy(first, last, name))
             }
@@ -278,8 +269,9 @@ impl Record for MasterEvent {
                 read(payload).map(|(session, later)| MasterEvent::LaterTasksUpdated(session, later))
             }
             (42, 1) => read(payload).map(MasterEvent::OutputsLost),
+            (43, 1) => read(payload).map(MasterEvent::Ready),
             (11, TAGGED) => read(payload).map(MasterEvent::Restored),
-            (kind, schema) => crate::durable::legacy::decode(kind, schema, payload),
+            (kind, schema) => Err(InvalidRecord::Newer { kind, schema }),
         }
     }
 
@@ -294,8 +286,6 @@ impl Record for MasterEvent {
             MasterEvent::Accounted(outcomes) => outcomes.iter().flat_map(outcome_files).collect(),
             MasterEvent::Kept(_, files) => files.iter().map(|file| file.digest).collect(),
             MasterEvent::StreamsPacked(digest, _) => vec![*digest],
-            MasterEvent::Continued(_, inputs) => digests(inputs),
-            MasterEvent::Ready(tasks) => digests(tasks.iter().flat_map(|(_, inputs)| inputs)),
             MasterEvent::Received(_, made) => digests(made.iter().flat_map(MadeInput::all_files)),
             MasterEvent::Checkpointed(_, checkpoint) => digests(checkpoint.all_files()),
             // The listed files are synced, and sent to a standby, before the record. `Restored`
@@ -308,6 +298,7 @@ impl Record for MasterEvent {
             | MasterEvent::TemplatesNumbered(_)
             | MasterEvent::SessionsEnded(_)
             | MasterEvent::Delivered(_)
+            | MasterEvent::Ready(_)
             | MasterEvent::Leased(_)
             | MasterEvent::Cleared(_)
             | MasterEvent::Freed(_)

@@ -7,10 +7,8 @@
 use std::collections::BTreeSet;
 use std::mem;
 
-use muster_proto::task::{
-    Checkpoint, DependencyKind, InputFile, MadeInput, TaskBody, replace_inputs,
-};
-use muster_proto::{AttemptNo, RelPath, TaskId};
+use muster_proto::task::{Checkpoint, DependencyKind, InputFile, MadeInput, TaskBody};
+use muster_proto::{AttemptNo, TaskId};
 
 use crate::{Amended, DurableState, OpenTask};
 
@@ -55,11 +53,9 @@ impl DurableState {
         self.remove_references(replaced.iter().flat_map(MadeInput::all_files));
     }
 
-    /// Marks all of an open task's dependencies as met. `legacy_inputs` is empty except in old
-    /// journals (wire version 8), which recorded the task's made inputs in the same event.
-    pub(crate) fn make_ready(&mut self, task: TaskId, legacy_inputs: &[InputFile]) {
+    /// Marks all of an open task's dependencies as met.
+    pub(crate) fn make_ready(&mut self, task: TaskId) {
         self.change_task(task, |body| {
-            body.inputs.extend_from_slice(legacy_inputs);
             // Remember the met dependencies, so that a retry can wait for them again. Omit
             // dependencies that required a predecessor to fail, because they stay met even if the
             // predecessor is retried.
@@ -68,22 +64,6 @@ impl DurableState {
                 matches!(dependency.kind, DependencyKind::Succeeded | DependencyKind::Ended)
             });
             body.progress.get_or_insert_default().met.extend(met);
-        });
-    }
-
-    /// Applies a legacy record from wire version 8. `files` are made inputs if the task still has
-    /// dependencies, and checkpoint files otherwise.
-    pub(crate) fn merge_inputs(&mut self, task: TaskId, files: &[InputFile]) {
-        self.change_task(task, |body| {
-            if body.dependencies.is_empty() {
-                let progress = body.progress.get_or_insert_default();
-                return progress.checkpoint.get_or_insert_default().merge(files);
-            }
-            let is_given = |name: &RelPath| files.iter().any(|file| file.name == *name);
-            body.dependencies.retain(|dependency| !dependency.input_name().is_some_and(is_given));
-            let mut inputs = mem::take(&mut body.inputs).into();
-            replace_inputs(&mut inputs, files);
-            body.inputs = inputs.into();
         });
     }
 

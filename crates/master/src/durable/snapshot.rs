@@ -48,9 +48,8 @@ pub enum StatePart {
     Makers(Arc<Template>, Vec<(TaskId, MadeOutputs)>),
     /// Recomputing tasks, each with the outputs that it recomputes.
     Recomputing(Vec<(TaskId, Vec<Digest>)>),
-    /// Tasks that did not succeed. Only older releases write this; [`StatePart::Ends`] has replaced
-    /// it.
-    Unsuccessful(Vec<TaskId>),
+    /// Keeps the numbers of the later variants, which the encoding derives from their positions.
+    Unused(Never),
     /// The task numbers that have been issued, and the history of the master's starts. If this part
     /// is absent, task numbers are consecutive.
     Identity(Numbering, StartHistory),
@@ -77,6 +76,10 @@ pub enum StatePart {
     /// A command's `--max-fails` limit, and how many of the command's tasks have failed.
     Failures(muster_proto::task::FailureLimit, u64),
 }
+
+/// A type without values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Never {}
 
 /// The counters of a durable state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -269,11 +272,7 @@ impl DurableState {
             StatePart::SiteOutputs(outputs) => self.site_outputs.extend(outputs.iter().cloned()),
             StatePart::SurplusCopies(copies) => self.surplus_copies.extend(copies.iter().cloned()),
             StatePart::Makers(template, makers) => self.restore_makers(template, makers),
-            StatePart::Unsuccessful(tasks) => {
-                for task in tasks {
-                    self.unsuccessful.add((*task, *task), KnownState::Failed);
-                }
-            }
+            StatePart::Unused(never) => match *never {},
             StatePart::Recomputing(tasks) => {
                 for (task, outputs) in tasks {
                     self.lineage.restore_recomputing(*task, outputs);

@@ -222,7 +222,6 @@ impl DurableState {
             }
             MasterEvent::SiteForgotten(site) => drop(self.known_sites.remove(site)),
             MasterEvent::Drained(windows) => self.drains.clone_from(windows),
-            MasterEvent::Continued(task, saved) => self.merge_inputs(*task, saved),
             MasterEvent::Received(task, received) => self.receive_inputs(*task, received),
             MasterEvent::LeasedAhead(leased) => self.lease_ahead(leased),
             MasterEvent::Checkpointed(task, checkpoint) => self.set_checkpoint(*task, checkpoint),
@@ -242,11 +241,7 @@ impl DurableState {
                 drop(self.data_paths.insert(*digest, path.clone()))
             }
             MasterEvent::DataSite(file, site) => drop(self.data_sites.insert(*file, site.clone())),
-            MasterEvent::Ready(tasks) => {
-                for (task, inputs) in tasks {
-                    self.make_ready(*task, inputs);
-                }
-            }
+            MasterEvent::Ready(tasks) => tasks.iter().for_each(|task| self.make_ready(*task)),
             MasterEvent::Retried(tasks) => {
                 tasks.iter().for_each(|(task, new)| self.retry(*task, *new));
             }

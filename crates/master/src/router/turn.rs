@@ -156,7 +156,7 @@ impl Master {
     fn enqueue_ready(&mut self, now: Time, ready: &[TaskId], out: &mut Vec<Effect>) {
         let mut outcomes = Vec::new();
         for tasks in ready.chunks(BATCH_MAX) {
-            let event = MasterEvent::Ready(tasks.iter().map(|task| (*task, Vec::new())).collect());
+            let event = MasterEvent::Ready(tasks.to_vec());
             self.journal.record_before_assignments(event, out);
             for &task in tasks {
                 self.chains.dependents.note_ready(task);

@@ -250,7 +250,6 @@ impl LogEntry {
             | MasterEvent::Used(_)
             | MasterEvent::DataSite(..)
             | MasterEvent::SubmittedBy(..)
-            | MasterEvent::Continued(..)
             | MasterEvent::Ready(_)
             | MasterEvent::Received(..)
             | MasterEvent::Checkpointed(..)

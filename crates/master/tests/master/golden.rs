@@ -42,10 +42,7 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
             begins_ms: 1_600_000_000_123,
             ends_ms: u64::MAX,
         }])),
-        MasterEvent::Drained(_) => Some(MasterEvent::Continued(TaskId(300), vec![input("state")])),
-        MasterEvent::Continued(..) => {
-            Some(MasterEvent::Ready(vec![(TaskId(300), vec![input("made")])]))
-        }
+        MasterEvent::Drained(_) => Some(MasterEvent::Ready(vec![TaskId(300)])),
         MasterEvent::Ready(_) => {
             Some(MasterEvent::SubmittedBy(TaskId(300), TaskId(302), "carol".to_owned()))
         }
@@ -126,10 +123,10 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
 
 /// The golden file names, in the order in which `samples` generates the records. For example,
 /// `20-received.9` is record kind 20, `Received`, in schema version 9.
-const NAMES: [&str; 64] = [
+const NAMES: [&str; 62] = [
     "1-opened.1",
-    "2-submitted.1",
-    "3-accounted.1",
+    "2-submitted.9",
+    "3-accounted.9",
     "4-delivered.1",
     "5-leased.1",
     "6-cleared.1",
@@ -138,8 +135,7 @@ const NAMES: [&str; 64] = [
     "9-retried.1",
     "10-dropped.1",
     "12-drained.1",
-    "13-continued.1",
-    "14-ready.1",
+    "43-ready.1",
     "15-submitted-by.1",
     "16-new-incarnation.1",
     "17-templates-numbered.1",
@@ -168,18 +164,17 @@ const NAMES: [&str; 64] = [
     "41-later-tasks-updated.9",
     "40-used.1",
     "42-outputs-lost.1",
-    "11-restored-counters.1",
-    "11-restored-templates.1",
-    "11-restored-open.1",
-    "11-restored-undelivered.1",
-    "11-restored-failed.1",
-    "11-restored-retried.1",
-    "11-restored-sessions.1",
-    "11-restored-site-outputs.1",
-    "11-restored-surplus-copies.1",
-    "11-restored-makers.1",
-    "11-restored-recomputing.1",
-    "11-restored-unsuccessful.1",
+    "11-restored-counters.9",
+    "11-restored-templates.9",
+    "11-restored-open.9",
+    "11-restored-undelivered.9",
+    "11-restored-failed.9",
+    "11-restored-retried.9",
+    "11-restored-sessions.9",
+    "11-restored-site-outputs.9",
+    "11-restored-surplus-copies.9",
+    "11-restored-makers.9",
+    "11-restored-recomputing.9",
     "11-restored-identity.9",
     "11-restored-dependent-in-copy.9",
     "11-restored-ends.9",
@@ -262,8 +257,8 @@ fn next_part(part: &StatePart) -> Option<StatePart> {
             StatePart::Makers(template(3).into(), vec![(TaskId(1), made)])
         }
         StatePart::Makers(..) => StatePart::Recomputing(vec![(TaskId(299), vec![digest(8)])]),
-        StatePart::Recomputing(_) => StatePart::Unsuccessful(vec![TaskId(2), TaskId(300)]),
-        StatePart::Unsuccessful(_) => StatePart::Identity(
+        StatePart::Unused(never) => match *never {},
+        StatePart::Recomputing(_) => StatePart::Identity(
             Numbering::consecutive(MASTER, 300),
             StartHistory {
                 location: Some(77),
@@ -368,7 +363,7 @@ fn accounted() -> MasterEvent {
 }
 
 #[test]
-fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
+fn records_keep_their_bytes_and_invalid_ones_are_refused() {
     let failure = Failure::Exhausted { resource: Resource::Memory, measured: 300, limit: 200 };
     let out_of_memory = MasterEvent::Accounted(vec![Outcome {
         task: TaskId(5),
@@ -379,8 +374,8 @@ fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
         mixed_input: None,
     }]);
     let mut records = samples();
-    // Add samples of outcomes in schema versions 6 (an exhausted resource) and 7 (measurements).
-    records.push(("3-accounted.6", out_of_memory));
+    // Add samples of outcomes with an exhausted resource, and with measurements.
+    records.push(("3-accounted-exhausted.9", out_of_memory));
     let measured = ran_with_measurements();
     let outcome = Outcome {
         task: TaskId(6),
@@ -391,8 +386,8 @@ fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
         mixed_input: None,
     };
     let undelivered = StatePart::Undelivered(vec![outcome.clone()]);
-    records.push(("3-accounted.7", MasterEvent::Accounted(vec![outcome])));
-    records.push(("11-undelivered.7", MasterEvent::Restored(undelivered)));
+    records.push(("3-accounted-measured.9", MasterEvent::Accounted(vec![outcome])));
+    records.push(("11-undelivered-measured.9", MasterEvent::Restored(undelivered)));
     // 9 is the newest schema version.
     assert_records(env!("CARGO_MANIFEST_DIR"), records, 9);
 }

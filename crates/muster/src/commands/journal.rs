@@ -7,15 +7,16 @@ use clap::Subcommand;
 use muster_catalog as catalog;
 use muster_foreman as foreman;
 use muster_master as master;
+use muster_migrate::journal::{StoredRecord, format_of};
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::machine::{InvalidRecord, Record};
+use muster_proto::machine::Record;
 use muster_proto::text::quantity::counted;
 use muster_store::journal;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::args::journal_dir;
-use crate::error::RecordError;
+use crate::error::JsonError;
 use crate::output::stdout_error;
 
 /// Check or print a journal, in which a master, foreman or catalog replica saves its state
@@ -41,6 +42,7 @@ pub fn run(command: &JournalArgs) -> Result<ExitCode, CommandError> {
 }
 
 fn verify(dir: &Path) -> Result<ExitCode, CommandError> {
+    format_of(dir)?;
     let report = journal::verify(dir)?;
     let mut line = format!(
         "{} records in {}, {} bytes, the last is {}",
@@ -61,26 +63,31 @@ fn verify(dir: &Path) -> Result<ExitCode, CommandError> {
 }
 
 fn export(dir: &Path) -> Result<ExitCode, CommandError> {
-    let mut out = BufWriter::new(io::stdout().lock());
-    let mut role = None;
-    for record in journal::read(dir)? {
-        let (lsn, bytes) = record?;
-        let role = *role.get_or_insert_with(|| JournalRole::of(&bytes));
-        let event = role.event(&bytes).map_err(|source| RecordError {
-            path: dir.to_owned(),
-            record: lsn.0,
-            source,
-        })?;
-        let line = json!({ "record": lsn.0, "event": event });
-        match writeln!(out, "{line}") {
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
-                return Ok(ExitCode::Success);
-            }
-            Err(source) => return Err(stdout_error(source).into()),
-            Ok(()) => {}
-        }
+    format_of(dir)?;
+    let Some((_, first)) = journal::read(dir)?.next().transpose()? else {
+        return Ok(ExitCode::Success);
+    };
+    match JournalRole::of(&first) {
+        JournalRole::Master => print_records(dir, master_event_json),
+        JournalRole::Foreman => print_records(dir, foreman_event_json),
+        JournalRole::Catalog => print_records(dir, catalog_record_json),
     }
-    match out.flush() {
+}
+
+fn print_records<E: StoredRecord>(
+    dir: &Path,
+    to_json: fn(&E) -> serde_json::Result<Value>,
+) -> Result<ExitCode, CommandError> {
+    let mut out = BufWriter::new(io::stdout().lock());
+    let mut written = Ok(());
+    muster_migrate::journal::read(dir, |lsn, event| {
+        if written.is_ok() {
+            let event = to_json(event).map_err(JsonError)?;
+            written = writeln!(out, "{}", json!({ "record": lsn.0, "event": event }));
+        }
+        Ok::<_, CommandError>(())
+    })?;
+    match written.and_then(|()| out.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(stdout_error(error).into()),
         Ok(()) | Err(_) => Ok(ExitCode::Success),
     }
@@ -98,34 +105,22 @@ impl JournalRole {
     /// Infers the role from the first record: `Opened` or `Restored` for a master, `Created` for a
     /// catalog replica, and anything else for a foreman.
     fn of(first: &[u8]) -> JournalRole {
-        match (master::MasterEvent::decode(first), catalog::CatalogRecord::decode(first)) {
+        let mut events = Vec::new();
+        let as_master = master::MasterEvent::convert(&mut Default::default(), first, &mut events);
+        match (as_master.ok().and(events.first()), catalog::CatalogRecord::decode(first)) {
             // The bytes of a replica's `Created` record can also decode as `Opened` with epoch 0,
             // if the replica joined an existing catalog. A real master's epoch is at least 1.
-            (Ok(master::MasterEvent::Opened(opened)), _) if opened.epoch.0 > 0 => {
+            (Some(master::MasterEvent::Opened(opened)), _) if opened.epoch.0 > 0 => {
                 JournalRole::Master
             }
-            (Ok(master::MasterEvent::Restored(_)), _) => JournalRole::Master,
+            (Some(master::MasterEvent::Restored(_)), _) => JournalRole::Master,
             (_, Ok(catalog::CatalogRecord::Created(..))) => JournalRole::Catalog,
-            (Ok(_) | Err(_), Ok(_) | Err(_)) => JournalRole::Foreman,
-        }
-    }
-
-    fn event(self, bytes: &[u8]) -> Result<Value, InvalidRecord> {
-        match self {
-            JournalRole::Master => {
-                master::MasterEvent::decode(bytes).and_then(|event| master_event_json(&event))
-            }
-            JournalRole::Foreman => {
-                foreman::SpoolEvent::decode(bytes).and_then(|event| foreman_event_json(&event))
-            }
-            JournalRole::Catalog => {
-                catalog::CatalogRecord::decode(bytes).and_then(|event| catalog_record_json(&event))
-            }
+            (Some(_) | None, Ok(_) | Err(_)) => JournalRole::Foreman,
         }
     }
 }
 
-fn master_event_json(event: &master::MasterEvent) -> Result<Value, InvalidRecord> {
+fn master_event_json(event: &master::MasterEvent) -> serde_json::Result<Value> {
     match event {
         master::MasterEvent::Opened(opened) => event_json("opened", opened),
         master::MasterEvent::NewIncarnation(new) => event_json("new_incarnation", new),
@@ -180,11 +175,10 @@ fn master_event_json(event: &master::MasterEvent) -> Result<Value, InvalidRecord
         }
         master::MasterEvent::Unreserved(tasks) => event_json("unreserved", tasks),
         master::MasterEvent::LeasedAhead(leased) => event_json("leased_ahead", leased),
-        master::MasterEvent::Continued(task, saved) => event_json("continued", &(task, saved)),
     }
 }
 
-fn foreman_event_json(event: &foreman::SpoolEvent) -> Result<Value, InvalidRecord> {
+fn foreman_event_json(event: &foreman::SpoolEvent) -> serde_json::Result<Value> {
     match event {
         foreman::SpoolEvent::Met(master, parent) => event_json("met", &(master, parent)),
         foreman::SpoolEvent::Spooled(results) => event_json("spooled", results),
@@ -202,15 +196,15 @@ fn foreman_event_json(event: &foreman::SpoolEvent) -> Result<Value, InvalidRecor
     }
 }
 
-fn catalog_record_json(event: &catalog::CatalogRecord) -> Result<Value, InvalidRecord> {
+fn catalog_record_json(event: &catalog::CatalogRecord) -> serde_json::Result<Value> {
     match event {
         catalog::CatalogRecord::Created(node, founder) => event_json("born", &(node, founder)),
         catalog::CatalogRecord::LogUpdated(update) => event_json("kept", update),
     }
 }
 
-fn event_json<T: Serialize>(event_name: &str, payload: &T) -> Result<Value, InvalidRecord> {
-    let mut value = serde_json::to_value(payload).map_err(|_| InvalidRecord::Malformed)?;
+fn event_json<T: Serialize>(event_name: &str, payload: &T) -> serde_json::Result<Value> {
+    let mut value = serde_json::to_value(payload)?;
     make_readable(&mut value);
     Ok(json!({ event_name: value }))
 }
@@ -265,7 +259,8 @@ mod tests {
         master::MasterEvent::Opened(opened).encode(&mut bytes);
         let role = JournalRole::of(&bytes);
         assert!(matches!(role, JournalRole::Master));
-        assert_eq!(role.event(&bytes), Ok(json!({"opened": {"master": 7, "epoch": 1}})));
+        let exported = master_event_json(&master::MasterEvent::Opened(opened)).expect("JSON");
+        assert_eq!(exported, json!({"opened": {"master": 7, "epoch": 1}}));
         bytes.clear();
         catalog::CatalogRecord::Created(muster_proto::catalog::NodeId(7), None).encode(&mut bytes);
         assert!(matches!(JournalRole::of(&bytes), JournalRole::Catalog));

@@ -28,7 +28,6 @@ use muster_session::run::retry::{EndedTask, NewNumbers, Records, Retry};
 use muster_session::studies::fetch_submits;
 use muster_session::{Client, to_ranges};
 use muster_study::records::last_submit::LastSubmit;
-use muster_study::records::legacy;
 use muster_study::records::recorded_tasks::RecordedTasks;
 use muster_study::records::remembered_submits::RememberedSubmit;
 use muster_study::records::run_record::{RunStart, describe_command};
@@ -176,8 +175,13 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     let (download_only, download_exit) =
         runtime.block_on(download_pending_results(&client, &download_scope))?;
     let mut records = RecordedTasks::open(numbering.master)?;
-    // Start with the records that earlier releases wrote. Current records are added below.
-    let (mut submits, mut already_retried) = legacy::submits(&master_name, &numbering);
+    let (converted, mut already_retried) = muster_migrate::named_files::submits(
+        &muster_study::dirs::state()?,
+        &master_name,
+        &numbering,
+    );
+    let mut submits: Vec<RememberedSubmit> =
+        converted.into_iter().flat_map(serde_json::from_value).collect();
     if selection.chosen == Chosen::State {
         already_retried.extend(records.submitted.retried(&client.known_numbering()));
         scope = scope.difference(&TaskSet::of(already_retried));

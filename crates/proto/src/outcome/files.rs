@@ -8,7 +8,7 @@ use crate::task::{FileAttributes, FileRef, InputFile, InputKind, OutputLocation}
 
 /// A returned output. Its contents are normally kept in a content-addressed store.
 ///
-/// The encoded form, [`crate::legacy::outputs::OutputEntry`], cannot represent every combination of
+/// The encoded form, [`crate::outcome::output_list::OutputEntry`], cannot represent every combination of
 /// fields, so two rules apply. For an archive, `location` must be `Master` and `attributes` must be
 /// `None`. For a single file with `is_unchanged`, `location` must be `Master` and `attributes` must
 /// be set.

@@ -39,6 +39,6 @@ pub enum ProcessLimit {
 
 impl fmt::Display for ProcessLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(crate::legacy::outputs::limit_name(self))
+        f.write_str(crate::outcome::output_list::limit_name(self))
     }
 }

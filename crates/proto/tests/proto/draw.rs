@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use muster_proto::allocation::AllocationMode;
 use muster_proto::counted::Counted;
-use muster_proto::legacy::outputs::{EntryKind, OutputEntry, split};
 use muster_proto::limits::{FILE_BYTES_MAX, TAIL_BYTES_MAX};
+use muster_proto::outcome::output_list::{EntryKind, OutputEntry, split};
 use muster_proto::outcome::{
     ArchiveFault, AttemptEnd, AttemptReport, CapturedStream, Failure, Interruption, Loss,
     MixedInput, Outcome, OutcomeKind, OutputModes, Resource, ResourceUsage, RunResult,

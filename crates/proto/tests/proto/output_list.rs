@@ -4,7 +4,7 @@
 //!
 //! `Draw` generates random values from a seed.
 
-use muster_proto::legacy::outputs::{EntryKind, ListLayout, OutputEntry, join, split};
+use muster_proto::outcome::output_list::{EntryKind, ListLayout, OutputEntry, join, split};
 use muster_proto::outcome::{
     DropReason, DroppedFile, LowerLimit, ProcessLimit, ReturnedFile, RunResult,
 };

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use muster_proto::catalog::NodeId;
-use muster_proto::legacy::outputs::{EntryKind, OutputEntry, split};
+use muster_proto::outcome::output_list::{EntryKind, OutputEntry, split};
 use muster_proto::outcome::{
     AttemptEnd, AttemptReport, CapturedStream, Failure, Loss, Outcome, OutcomeKind, ResourceUsage,
     ReturnedFile, RunResult,
@@ -540,7 +540,7 @@ pub fn run_result(result: Result<(), Failure>) -> Arc<RunResult> {
         stored_at: Default::default(),
         dropped_files: muster_proto::task::ThinVec::new(),
         lower_limits: muster_proto::task::ThinVec::new(),
-        list_layout: muster_proto::legacy::outputs::ListLayout::default(),
+        list_layout: muster_proto::outcome::output_list::ListLayout::default(),
     })
 }
 

@@ -31,9 +31,10 @@ use std::time::Duration;
 use std::{fs, io};
 
 use muster_host::runtime::{Runtime, limits, log_queue};
+use muster_migrate::MigrateError;
 use muster_proto::Role;
 use muster_proto::diagnostic::Diagnostic;
-use muster_proto::machine::{InvalidRecord, Relation};
+use muster_proto::machine::Relation;
 use muster_store::{ContentError, ContentStore, HostShare, JournalError, LockError};
 
 use crate::driver::{Acceptor, DriverError};
@@ -117,15 +118,9 @@ pub enum DaemonError {
     /// The journal cannot be used.
     #[error(transparent)]
     Journal(#[from] JournalError),
-    /// The journal contains a record that this release cannot read.
-    #[error("record {record} of the journal in {}: {source}", path.display())]
-    Record {
-        /// The journal's directory.
-        path: PathBuf,
-        /// The record's number.
-        record: u64,
-        source: InvalidRecord,
-    },
+    /// The state directory has a newer format, or cannot be converted.
+    #[error(transparent)]
+    Migrate(#[from] MigrateError),
     /// The content store cannot be used.
     #[error(transparent)]
     Content(#[from] ContentError),
@@ -199,6 +194,9 @@ pub enum DaemonError {
 
 impl Diagnostic for DaemonError {
     fn code(&self) -> &'static str {
+        if let DaemonError::Migrate(error @ MigrateError::Newer { .. }) = self {
+            return error.code();
+        }
         if matches!(self, DaemonError::Replaced(_)) { "MU0209" } else { "MU0202" }
     }
 }

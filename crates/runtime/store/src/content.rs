@@ -46,7 +46,6 @@ mod open_watch;
 mod parallel_hash;
 mod partial;
 mod proof;
-mod redo_log;
 mod seal;
 mod segment_format;
 mod segments;

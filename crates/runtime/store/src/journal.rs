@@ -33,7 +33,6 @@ pub use compact::{CompactedRecords, Compaction};
 pub use error::JournalError;
 pub use format::RECORD_BYTES_MAX;
 pub use replay::{Records, Report, Torn, read, verify};
-pub use segment::require_packed_object_support;
 
 use format::{FILE_HEADER_BYTES, FileHeader, FileName, encode_frame, list_files, manifest_path};
 use replay::Replay;

@@ -206,7 +206,7 @@ impl HostId {
     }
 }
 
-/// The holder recorded in a lock file. Earlier releases wrote only the PID.
+/// The holder recorded in a lock file. Only the PID is required.
 struct RecordedHolder {
     pid: u32,
     host: Option<HostId>,

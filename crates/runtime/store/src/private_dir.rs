@@ -100,14 +100,14 @@ fn user() -> u32 {
     rustix::process::geteuid().as_raw()
 }
 
-/// The entries that releases up to 0.7.0 wrote into the state directory, a daemon's directory, a
-/// pool's job directory or the key directory. New names need not be added, because a directory is
-/// now private before anything is written to it.
+/// The entries of the state directory, a daemon's directory, a pool's job directory or the key
+/// directory. The list need not be complete, because Muster makes a directory private before it
+/// writes to it.
 const OWN_NAMES: &str = "added-sites append.lock catalogs digests factories failed foremen in-place \
     job-logs kept last-run.jsonl masters nodes own passwords projects queues records repeated \
     restored-deployment.json results runs services sites sources ssh startup-variables state-dirs \
     stores streams submitted tunnel-port workers \
-    events.jsonl files identity.pem jobs journal lock owner pools port python site.toml slots \
+    events.jsonl files format identity.pem jobs journal lock owner pools port python site.toml slots \
     addresses authority.key authority.pem catalog contacts invitations members roles trust";
 const OWN_PREFIXES: [&str; 4] = ["made-", "map-", "muster-", ".nfs"];
 /// The mode bit of a directory that is meant to be shared, such as `/tmp`.

@@ -113,8 +113,7 @@ impl JournaledRun {
             | MasterEvent::DataRead(..)
             | MasterEvent::StreamsPacked(..)
             | MasterEvent::Ready(_)
-            | MasterEvent::SubmittedBy(..)
-            | MasterEvent::Continued(..) => {}
+            | MasterEvent::SubmittedBy(..) => {}
         }
     }
 
@@ -147,7 +146,7 @@ impl JournaledRun {
             | StatePart::SurplusCopies(_)
             | StatePart::Makers(..)
             | StatePart::Recomputing(_)
-            | StatePart::Unsuccessful(_)
+            | StatePart::Unused(_)
             | StatePart::Identity(..)
             | StatePart::DependentInCopy(_)
             | StatePart::Ends(_)

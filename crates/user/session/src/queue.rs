@@ -8,7 +8,7 @@ mod awaited;
 mod batches;
 mod call_error;
 mod handle;
-mod legacy_keys;
+mod keyed_submits;
 mod live_output;
 mod notes;
 mod observer;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::{env, fs};
 
+use muster_migrate::{Format, MigrateError, account};
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_store::{DiskHashCache, FileError};
 
@@ -13,10 +14,10 @@ pub use muster_store::create_private;
 /// Returns the key directory: the selected site's, or else `MUSTER_KEYS`, or else
 /// `$XDG_CONFIG_HOME/muster`.
 pub fn keys() -> Result<PathBuf, DirError> {
-    match SELECTED_KEYS.get().cloned().or_else(|| path_from_env("MUSTER_KEYS")) {
-        Some(keys) => Ok(keys),
-        None => default_keys(),
-    }
+    let keys = SELECTED_KEYS.get().cloned().or_else(|| path_from_env("MUSTER_KEYS"));
+    let keys = keys.map_or_else(default_keys, Ok)?;
+    account::open(&keys)?;
+    Ok(keys)
 }
 
 /// Makes [`keys`] return `dir` for the rest of this process. Only the first call has an effect.
@@ -32,13 +33,20 @@ pub fn default_keys() -> Result<PathBuf, DirError> {
 }
 
 /// Returns the directory for persistent state: `MUSTER_STATE`, or else `$XDG_STATE_HOME/muster`.
-/// An existing directory is made private. A missing directory is left to [`create_private`], so that
-/// a command that only reads creates nothing.
+/// An existing directory is made private, and migrated. A missing directory is left to
+/// [`create_private`], so that a command that only reads creates nothing.
 pub fn state() -> Result<PathBuf, DirError> {
     let state = path_from_env("MUSTER_STATE").map_or_else(default_state, Ok)?;
     if state.is_dir() {
+        let format = Format::of_dir(&state);
+        if let Err(error @ MigrateError::Newer { .. }) = format {
+            return Err(error.into());
+        }
         create_private(&state)
             .map_err(|source| DirError::NotPrivate(FileError::new(&state, source)))?;
+        if !matches!(format, Ok(Format::Current)) {
+            account::open(&state)?;
+        }
     }
     Ok(state)
 }
@@ -118,11 +126,13 @@ pub enum DirError {
     NoHome,
     #[error("{0} (MUSTER_STATE chooses the state directory)")]
     NotPrivate(FileError),
+    #[error(transparent)]
+    Migrate(#[from] MigrateError),
 }
 
 impl Diagnostic for DirError {
     fn code(&self) -> &'static str {
-        "MU0101"
+        if let DirError::Migrate(error) = self { error.code() } else { "MU0101" }
     }
 }
 

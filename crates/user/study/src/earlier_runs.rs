@@ -174,7 +174,7 @@ impl EarlierRuns {
         let first_delivered = run.end_lines(end.number).next().map_or(end.task, |line| line.task);
         let mut tries = row.tries.iter().filter(|other| other.run == one.run);
         let first_task = tries.find_map(|other| other.task).unwrap_or(first_delivered);
-        // A run of an old release that started over has forgotten the outcomes with its job log.
+        // A run that replaces earlier ones has forgotten the outcomes with its job log.
         let is_forgotten = self.runs[one.run + 1..].iter().any(|later| {
             later.start.replaces_earlier
                 && !later.start.job_log.is_empty()

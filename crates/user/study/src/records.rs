@@ -3,7 +3,6 @@
 //! The main modules for storing records are:
 //!
 //! - `run_record`: the contents of a record.
-//! - `legacy`: the formats of earlier releases.
 //! - `snapshots`: listings of the working directory of an `--in-place` run.
 //! - `submitted_tasks` and `run_index`: indexes by a master's task id, and by directory.
 //!
@@ -17,7 +16,6 @@
 pub mod deliveries;
 pub mod last_submit;
 pub mod last_wait;
-pub mod legacy;
 pub(crate) mod planned_outputs;
 pub mod recorded_run;
 pub mod recorded_tasks;

@@ -225,9 +225,7 @@ impl TaskBook {
                 // A ready task already had all its inputs, so these must be replacements.
                 queue.change([*task], |entry| entry.has_new_inputs |= entry.is_ready);
             }
-            MasterEvent::Ready(tasks) => {
-                queue.change(tasks.iter().map(|(task, _)| *task), |entry| entry.is_ready = true)
-            }
+            MasterEvent::Ready(tasks) => queue.change(tasks.clone(), |entry| entry.is_ready = true),
             MasterEvent::OutputsLost(files) => {
                 for (task, digest) in files {
                     queue.change([*task], |entry| {

@@ -98,7 +98,7 @@ pub struct Success {
     pub at_us: u64,
     /// The line number in the log, which orders events even if the clock jumps.
     pub line: u64,
-    /// The state of the rule's files. Makeflow and earlier releases did not log it.
+    /// The state of the rule's files. `None` if the log lacks it, as Makeflow's does.
     pub stamp: Option<RuleStamp>,
 }
 
@@ -159,7 +159,7 @@ impl RuleStamp {
 }
 
 impl Owned {
-    /// Marks `names` that include the states of the files. Earlier releases did not log them.
+    /// Marks `names` that include the states of the files.
     pub const HAS_STATES: u64 = 0;
 
     /// Returns the entry for a rule that created only these paths.
@@ -209,20 +209,14 @@ pub fn run_start_line(decimals: Decimals) -> &'static str {
     }
 }
 
-/// Returns the format of floating-point numbers for the workflow with this log. Workflows started
-/// by early Muster releases (wire version 8) keep the JSON format.
+/// Returns the format of floating-point numbers for the workflow with this log. A workflow keeps
+/// the format of its first run.
 pub fn decimals(text: &str) -> Decimals {
-    let is_from_early_release = |line: &str| {
-        // Early releases began the log with `# STARTED` and a time in whole milliseconds. Makeflow
-        // uses microseconds and a different first line.
-        let has_whole_milliseconds =
-            text.starts_with(line) && line.starts_with("# STARTED ") && line.ends_with("000");
-        has_whole_milliseconds || line.starts_with("# DONE ") || line.starts_with("# TASK ")
-    };
     let recorded_format = text.lines().find_map(|line| line.strip_prefix("# MUSTER "));
-    if recorded_format
-        .map_or_else(|| text.lines().any(is_from_early_release), |field| field == "json")
-    {
+    if recorded_format.map_or_else(
+        || muster_migrate::makeflow_log::has_json_decimals(text),
+        |field| field == "json",
+    ) {
         Decimals::AsJson
     } else {
         Decimals::AsMakeflow
@@ -245,7 +239,7 @@ pub struct RuleTask {
     /// The incarnation that issued the task ID. Entries without a `key` hold the master's ID
     /// instead.
     pub incarnation: String,
-    /// The digest of the task's command, variables and source files. Earlier releases wrote none.
+    /// The digest of the task's command, variables and source files. A line may have none.
     pub key: Option<String>,
     /// The time of the last rule state change logged before this entry.
     pub at_us: u64,

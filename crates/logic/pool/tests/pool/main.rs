@@ -7,5 +7,4 @@ mod limits_of_sites;
 mod own_jobs;
 mod owned_jobs;
 mod prologs;
-mod state;
 mod systems;

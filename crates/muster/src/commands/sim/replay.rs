@@ -12,20 +12,18 @@ use clap::Args;
 use muster_experiments::reports::recorded_run::{RunStatistics, policy_table};
 use muster_experiments::{Repeats, SimError, Simulation, simulate_all};
 use muster_master::MasterEvent;
+use muster_migrate::{MigrateError, journal};
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::machine::Record;
 use muster_proto::task::Algorithm;
 use muster_report::amounts;
 use muster_report::escape::escape_lines;
 use muster_sim::replay::{JournaledRun, LoggedRun, NotReplayable, WorkerChoice};
 use muster_sim::scenario::{Override, Scenario, sweep};
-use muster_store::journal;
 use muster_study::dirs;
 use serde_json::json;
 
 use super::from::{read_log, scenario_of};
 use crate::args::{LAST_RUN, default_state_dir, journal_dir};
-use crate::error::RecordError;
 use crate::output::print;
 
 /// Summarize a real run from its journal, and simulate it with other scheduling policies
@@ -133,21 +131,22 @@ fn overrides_per_simulation(args: &ReplayArgs) -> Result<Vec<Vec<Override>>, Sim
 fn read_journal(dir: &Path, logged: &LoggedRun) -> Result<JournaledRun, CommandError> {
     let not_replayable = |why| SimError::Replay { path: dir.to_owned(), why };
     let mut run = JournaledRun::default();
-    for record in journal::read(dir)? {
-        let (lsn, bytes) = record?;
-        let event = MasterEvent::decode(&bytes);
+    let result = journal::read(dir, |_, event: &MasterEvent| {
         // A master's journal begins with an event that records the master's start.
-        let is_master_journal =
-            matches!(event, Ok(MasterEvent::Opened(_) | MasterEvent::Restored(_)))
-                || run.start_count > 0;
-        if !is_master_journal {
+        if run.start_count == 0
+            && !matches!(event, MasterEvent::Opened(_) | MasterEvent::Restored(_))
+        {
+            return Err(None);
+        }
+        run.apply(event.clone());
+        Ok(())
+    });
+    match result {
+        Err(None | Some(MigrateError::Record { .. })) if run.start_count == 0 => {
             return Err(not_replayable(NotReplayable::Foreman).into());
         }
-        run.apply(event.map_err(|source| RecordError {
-            path: dir.to_owned(),
-            record: lsn.0,
-            source,
-        })?);
+        Err(Some(error)) => return Err(error.into()),
+        Err(None) | Ok(()) => {}
     }
     // Compaction may have removed all task outcomes from the journal. That is an error only if the
     // event log has no outcomes either.

@@ -1,7 +1,7 @@
 //! The serialized form of a finished attempt. The format must stay compatible, because result logs
 //! outlive the worker that wrote them.
 
-use muster_proto::legacy::outputs::{self, ListLayout, OutputEntry};
+use muster_proto::outcome::output_list::{self as outputs, ListLayout, OutputEntry};
 use muster_proto::outcome::{CapturedStream, Interruption, OutputModes};
 use muster_proto::{Digest, Span};
 use serde::{Deserialize, Serialize, Serializer};

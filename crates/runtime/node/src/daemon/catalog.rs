@@ -7,6 +7,7 @@ use std::time::Duration;
 use muster_catalog::{CatalogRecord, CatalogReplica, Config, HaltReason, InitialRole, NewStorage};
 use muster_host::clock::Clock;
 use muster_host::tasks::Tasks;
+use muster_migrate::journal::OpenedJournal;
 use muster_proto::catalog::{
     Filter, Freshness, KeyKind, Member, MembershipChange, NodeId, Pattern, Value,
 };
@@ -61,7 +62,7 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
     let common = &options.common;
     state::create_dir(&common.state_dir)?;
     let clock = Clock::start();
-    let state::OpenedJournal { journal, next: next_lsn, events } =
+    let OpenedJournal { migration, next: next_lsn, events, .. } =
         state::open_journal::<CatalogRecord>(&common.state_dir)?;
     let identity = state::WantedIdentity {
         role: Role::Catalog,
@@ -107,6 +108,7 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
         if let Some(http) = options.http {
             tasks.spawn("gateway", open_gateway(http).await?.serve(requests.clone()));
         }
+        let journal = migration.finish()?;
         let port_file = report_ready(common, &credentials, Some(&listener))?;
         let setup = ReplicaResources {
             clock,

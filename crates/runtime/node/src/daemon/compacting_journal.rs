@@ -6,26 +6,13 @@ use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
 
+use muster_migrate::journal::Migration;
 use muster_proto::Lsn;
 use muster_proto::machine::{Record, RecordedState};
-use muster_store::{CompactedRecords, Compaction, Journal, JournalError, LockWatch};
+use muster_store::{CompactedRecords, Compaction, Journal, JournalError};
 
 use super::DaemonError;
-use super::state::{OpenedJournal, open_journal};
 use crate::driver::JournalBackend;
-
-/// An opened journal and the records from which a daemon rebuilds its state.
-pub(super) struct OpenedState<E> {
-    /// The journal, and the number of its next record.
-    pub journal: (Box<dyn JournalBackend>, Lsn),
-    /// The number of the record just before `events`. Compaction has replaced all records up to
-    /// this one.
-    pub last_compacted: Lsn,
-    /// The journal's decoded records, oldest first.
-    pub events: Vec<E>,
-    /// Detects when another process takes over the journal's lock.
-    pub lock: LockWatch,
-}
 
 /// How long a journal keeps old records.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,14 +26,14 @@ pub(super) enum JournalHistory {
     Whole,
 }
 
-/// Opens a daemon's journal, with background compaction as `history` specifies.
-pub(super) fn open_state<S: RecordedState>(
-    dir: &Path,
+/// Finishes the migration of a daemon's journal, and enables background compaction as `history`
+/// specifies. Also returns the number of the next record.
+pub(super) fn start_journal<S: RecordedState>(
+    migration: Migration,
     history: JournalHistory,
-) -> Result<OpenedState<S::Record>, DaemonError> {
-    let OpenedJournal { journal, next, events } = open_journal::<S::Record>(dir)?;
-    let last_compacted = Lsn(next.0 - 1 - events.len() as u64);
-    let lock = journal.lock_watch();
+) -> Result<(Box<dyn JournalBackend>, Lsn), DaemonError> {
+    let journal = migration.finish()?;
+    let next = Lsn(journal.durable().0 + 1);
     let journal: Box<dyn JournalBackend> = match history {
         JournalHistory::Compacted => Box::new(CompactingJournal::<S>::new(journal, None)),
         JournalHistory::CompactedAfterSync(file) => {
@@ -54,7 +41,7 @@ pub(super) fn open_state<S: RecordedState>(
         }
         JournalHistory::Whole => Box::new(journal),
     };
-    Ok(OpenedState { journal: (journal, next), last_compacted, events, lock })
+    Ok((journal, next))
 }
 
 /// A journal whose records rebuild a state `S`. A background thread compacts it whenever it has

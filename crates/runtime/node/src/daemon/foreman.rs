@@ -11,12 +11,13 @@ use muster_host::tasks::Tasks;
 use muster_proto::Role;
 use muster_proto::catalog::Value;
 use muster_proto::machine::Relation;
+use muster_store::content::SmallFiles;
 use muster_transfer::StoreHandle;
 use muster_transport::catalog::addresses::GivenAddress;
 use muster_transport::identity::Credentials;
 use tokio::sync::{mpsc, watch};
 
-use super::compacting_journal::{JournalHistory, open_state};
+use super::compacting_journal::{JournalHistory, start_journal};
 use super::foreman_discovery::{CatalogChannels, ForemanDiscovery};
 use super::offered_data::{ForemanEffects, OfferedData};
 use super::task_log::{TaskLog, read_task_log, task_log_files};
@@ -156,7 +157,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
     let common = &options.common;
     state::create_dir(&common.state_dir)?;
     let clock = Clock::start();
-    let spool = open_state::<Spool>(&common.state_dir, JournalHistory::Compacted)?;
+    let spool = state::open_journal::<SpoolEvent>(&common.state_dir)?;
     let credentials = load_identity(options)?;
     credentials.redeem_tokens_of(crate::pools::pools_of(&common.state_dir));
     let (store, files) = open_store(options, &spool.events)?;
@@ -191,12 +192,13 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
         let CatalogChannels { parents, observer, weights } = channels;
         let project_rules =
             follow_rules(options.rules.clone(), weights, &mut tasks, inputs.clone());
+        let journal = start_journal::<Spool>(spool.migration, JournalHistory::Compacted)?;
         let effects = start_effects(options, &store, &credentials.peer().to_string(), inputs)?;
         let _port_file = report_ready(common, &credentials, listener)?;
         let setup = DriverConfig {
             clock,
             credentials,
-            journal: Some(spool.journal),
+            journal: Some(journal),
             store: StoreHandle::start(store)
                 .map_err(DaemonError::System)?
                 .with_host_share(host_share, false)
@@ -271,7 +273,8 @@ fn open_store(
             result => result?,
         }
     }
-    let (store, files) = store_dir::open_journaled_store(&common.state_dir, common.durability)?;
+    let (store, files) =
+        store_dir::open_store(&common.state_dir, common.durability, SmallFiles::InSegments)?;
     // Files that the journal does not refer to may not be intact, so have each verified once.
     store.distrust(
         files.iter().map(|file| file.digest).filter(|digest| !journaled_files.contains(digest)),

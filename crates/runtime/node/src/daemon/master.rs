@@ -14,6 +14,7 @@ use muster_host::machine::host_name;
 use muster_host::runtime::spawn_blocking;
 use muster_host::runtime::stalls::Disk;
 use muster_master::{DurableState, Master, MasterConfig, MasterEvent};
+use muster_migrate::journal::{Migration, OpenedJournal};
 use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::Relation;
 use muster_proto::wire::QueueSize;
@@ -26,7 +27,7 @@ use muster_transport::identity::Credentials;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::compacting_journal::{JournalHistory, OpenedState, open_state};
+use super::compacting_journal::{JournalHistory, start_journal};
 use super::discovery::CatalogSession;
 use super::event_log::{self, EventLog, EventLogHandle};
 use super::master_catalog::MasterCatalog;
@@ -36,9 +37,7 @@ use super::standby_driver::primary::{PrimarySetup, PrimaryTasks};
 use super::{
     DRAIN_TIMEOUT, DaemonError, DaemonOptions, Discovery, open_acceptor, report_ready, state,
 };
-use crate::driver::{
-    self, Acceptor, Copies, DriverConfig, DriverError, JournalBackend, Observer, Parents,
-};
+use crate::driver::{self, Acceptor, Copies, DriverConfig, DriverError, Observer, Parents};
 
 #[derive(Clone, Debug)]
 pub struct MasterOptions {
@@ -175,7 +174,7 @@ pub(super) async fn run_primary(
     let common = &context.options.common;
     let clock = Clock::start();
     let absence = state::time_since_last_record(&common.state_dir);
-    let mut recovered = open_state::<DurableState>(&common.state_dir, journal_history(options))?;
+    let mut recovered = state::open_journal::<MasterEvent>(&common.state_dir)?;
     let role = open_role(options, start, &recovered.events)?;
     let credentials = Arc::new(load_identity(options)?);
     let owner = state::project_owner(common)?;
@@ -218,10 +217,9 @@ pub(super) async fn run_primary(
         owner: &owner,
         store: &store,
         credentials: &credentials,
-        lock: recovered.lock,
+        lock: recovered.migration.lock_watch(),
         is_stopping: context.is_stopping.clone(),
-        // `journal.1` is the sequence number of the next record.
-        last_record: Lsn(recovered.journal.1.0 - 1),
+        last_record: Lsn(recovered.next.0 - 1),
     };
     let (tasks, copies) = PrimaryTasks::start(setup, &master)?;
     let mut session = CatalogSession::default();
@@ -236,7 +234,7 @@ pub(super) async fn run_primary(
     let opened = OpenedMaster {
         clock,
         credentials,
-        journal: recovered.journal,
+        migration: recovered.migration,
         store,
         event_log,
         acceptor,
@@ -251,8 +249,7 @@ pub(super) async fn run_primary(
 struct OpenedMaster {
     clock: Clock,
     credentials: Arc<Credentials>,
-    /// The journal, and the sequence number of its next record.
-    journal: (Box<dyn JournalBackend>, Lsn),
+    migration: Migration,
     store: Arc<ContentStore>,
     event_log: Option<EventLog>,
     acceptor: Option<Acceptor>,
@@ -275,6 +272,7 @@ async fn serve(
     let address = listener.map(|listener| listener.local_address());
     report_skipped_tasks(&master);
     super::store_dir::warn_if_on_network_fs(&store, None);
+    let journal = start_journal::<DurableState>(opened.migration, journal_history(options))?;
     let _address_file = AddressFile::write(options, address)?;
     let host_share = { common.share_dir.as_ref().zip(address) }
         .and_then(|(dir, address)| dir.register_master(&store, &credentials, address.port()));
@@ -286,7 +284,7 @@ async fn serve(
     let setup = DriverConfig {
         clock: opened.clock,
         credentials,
-        journal: Some(opened.journal),
+        journal: Some(journal),
         store: StoreHandle::start(store)
             .map_err(DaemonError::System)?
             .with_host_share(host_share, false),
@@ -393,7 +391,7 @@ async fn master_config(
     catalog: Option<&MasterCatalog>,
     clock: Clock,
     event_log: Option<&EventLog>,
-    recovered: &OpenedState<MasterEvent>,
+    recovered: &OpenedJournal<MasterEvent>,
 ) -> Result<MasterConfig, DaemonError> {
     let mut config = MasterConfig {
         seed: state::random_number(),

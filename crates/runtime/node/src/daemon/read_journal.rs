@@ -3,8 +3,7 @@
 use std::path::Path;
 
 use muster_foreman::{Spool, SpoolEvent};
-use muster_proto::machine::Record as _;
-use muster_store::journal;
+use muster_migrate::{MigrateError, journal};
 use muster_store::journal::JOURNAL_DIR;
 
 use super::standby_driver::copy_role::{CopyRole, RoleFile};
@@ -14,9 +13,11 @@ use super::standby_driver::copy_role::{CopyRole, RoleFile};
 /// Returns `None` on failure, for example while the foreman compacts its journal.
 pub fn read_spool(state_dir: &Path) -> Option<Spool> {
     let mut spool = Spool::default();
-    for record in journal::read(&state_dir.join(JOURNAL_DIR)).ok()? {
-        spool.apply(&SpoolEvent::decode(&record.ok()?.1).ok()?);
-    }
+    let apply = |_, event: &SpoolEvent| {
+        spool.apply(event);
+        Ok::<_, MigrateError>(())
+    };
+    journal::read(&state_dir.join(JOURNAL_DIR), apply).ok()?;
     Some(spool)
 }
 

@@ -9,14 +9,14 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use muster_host::machine::host_name;
+use muster_migrate::Format;
+use muster_migrate::journal::{OpenedJournal, StoredRecord};
 use muster_proto::limits::NAME_BYTES_MAX;
-use muster_proto::machine::{InvalidRecord, Record};
 use muster_proto::rng::mix;
 use muster_proto::served_people::OWNER;
-use muster_proto::{Lsn, Peer, Role};
+use muster_proto::{Peer, Role};
 use muster_store::journal::JOURNAL_DIR;
 use muster_store::publish::{Durability, write_file};
-use muster_store::{Journal, Limits};
 use muster_transport::identity::Credentials;
 use muster_transport::keys::{Keys, recover};
 use rustix::fs::StatVfsMountFlags;
@@ -25,11 +25,12 @@ use super::{DaemonError, DaemonOptions};
 
 /// The file that names the owner of a master's project.
 pub(super) const OWNER_FILE: &str = "owner";
-/// Size of one journal segment.
-const SEGMENT_BYTES: u64 = 64 << 20;
 
-/// Calls [`muster_store::create_private`], and converts its error.
+/// Creates a private state directory. Refuses a directory that has a newer format.
 pub(super) fn create_dir(dir: &Path) -> Result<(), DaemonError> {
+    if let Err(error @ muster_migrate::MigrateError::Newer { .. }) = Format::of_dir(dir) {
+        return Err(error.into());
+    }
     muster_store::create_private(dir)
         .map_err(|source| DaemonError::State { path: dir.into(), source })
 }
@@ -118,13 +119,6 @@ impl WantedIdentity<'_> {
     }
 }
 
-/// An opened journal, the number of its next record, and its contents.
-pub(super) struct OpenedJournal<E> {
-    pub(super) journal: Journal,
-    pub(super) next: Lsn,
-    pub(super) events: Vec<E>,
-}
-
 /// Returns how long ago the journal was last written, or zero if that is unknown.
 pub(super) fn time_since_last_record(dir: &Path) -> muster_proto::Span {
     let files = std::fs::read_dir(dir.join(JOURNAL_DIR)).into_iter().flatten().flatten();
@@ -136,26 +130,14 @@ pub(super) fn time_since_last_record(dir: &Path) -> muster_proto::Span {
     )
 }
 
-/// Opens the journal of a daemon.
-pub(super) fn open_journal<E: Record>(dir: &Path) -> Result<OpenedJournal<E>, DaemonError> {
-    let path = dir.join(JOURNAL_DIR);
-    let mut events = Vec::new();
-    let mut first_invalid: Option<(Lsn, InvalidRecord)> = None;
-    let (journal, recovery) = Journal::open(
-        &path,
-        Limits { segment_bytes: SEGMENT_BYTES },
-        |lsn, bytes| match E::decode(bytes) {
-            Ok(event) => events.push(event),
-            Err(error) => first_invalid = first_invalid.take().or(Some((lsn, error))),
-        },
-    )?;
-    if let Some((record, source)) = first_invalid {
-        return Err(DaemonError::Record { path, record: record.0, source });
-    }
-    if let Some(torn) = recovery.torn {
+/// Locks and reads the journal of a daemon. The daemon finishes the journal's migration just before
+/// it reports that it is ready, so that a failed start leaves the directory in its format.
+pub(super) fn open_journal<E: StoredRecord>(dir: &Path) -> Result<OpenedJournal<E>, DaemonError> {
+    let opened = muster_migrate::journal::open(dir)?;
+    if let Some(torn) = &opened.torn {
         tracing::warn!(file = %torn.file.display(), at = torn.at, bytes = torn.bytes, "removed an incomplete write at the end of the journal");
     }
-    Ok(OpenedJournal { journal, next: Lsn(recovery.last.0 + 1), events })
+    Ok(opened)
 }
 
 /// Returns the port that the daemon used in its previous run.

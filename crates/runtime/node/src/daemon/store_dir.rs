@@ -17,7 +17,6 @@ use muster_proto::Digest;
 use muster_proto::task::FileRef;
 use muster_proto::text::failure_text::binary_bytes;
 use muster_store::content::{CompactionNeed, SmallFiles};
-use muster_store::journal::{JOURNAL_DIR, require_packed_object_support};
 use muster_store::publish::{create_dirs, sync};
 use muster_store::{ContentError, ContentStore, Durability, FileSystemKind};
 
@@ -45,14 +44,6 @@ pub(super) fn open_store(
     Ok(take_over(ContentStore::open(&store_path(dir)?)?.with_durability(durability), small_files))
 }
 
-/// Opens the store of a foreman or standby, whose journal the caller has opened.
-pub(super) fn open_journaled_store(
-    dir: &Path,
-    durability: Durability,
-) -> Result<ListedStore, DaemonError> {
-    open_store(dir, durability, allow_segments(dir))
-}
-
 /// Opens the store of a master with the journal `events`. An absent store is not created while
 /// tasks or results need its files, because its disk may only be unmounted.
 pub(super) fn open_master_store(
@@ -65,7 +56,7 @@ pub(super) fn open_master_store(
         ContentStore::open(&path)?;
     }
     let store = ContentStore::open_existing(&path, dir)?.with_durability(durability);
-    Ok(take_over(store, allow_segments(dir)))
+    Ok(take_over(store, SmallFiles::InSegments))
 }
 
 /// Returns the directory of a store, even if the symbolic link to it is dangling.
@@ -77,11 +68,10 @@ fn store_path(dir: &Path) -> Result<PathBuf, ContentError> {
 /// Makes this process the owner of a store, and lists the files that can be read. Every file is
 /// marked as unverified (unsealed), so that its contents are checked again before use.
 fn take_over(store: ContentStore, small_files: SmallFiles) -> ListedStore {
-    // The redo log restores small files that were written just before a crash. Errors are only
-    // logged, because a daemon must be able to start on a full or failing disk. The next start tries
-    // again.
+    // Errors are only logged, because a daemon must be able to start on a full or failing disk. The
+    // next start tries again.
     if store.is_fully_listed()
-        && let Err(error) = store.remove_leftovers().and(store.replay_redo_log())
+        && let Err(error) = store.remove_leftovers()
     {
         tracing::warn!(why = %error, "cannot tidy up the store after the last stop");
     }
@@ -94,14 +84,6 @@ fn take_over(store: ContentStore, small_files: SmallFiles) -> ListedStore {
         }
     }
     (Arc::new(store), files)
-}
-
-/// Lets the store pack small files into large segment files. Older releases cannot read segments,
-/// so the journal is marked to make those releases refuse to start. If the disk is too full for the
-/// mark, small files stay separate until the next start.
-fn allow_segments(dir: &Path) -> SmallFiles {
-    require_packed_object_support(&dir.join(JOURNAL_DIR))
-        .map_or(SmallFiles::Separate, |()| SmallFiles::InSegments)
 }
 
 /// Moves the store of the state directory `dir` below `scratch`, keeping only the `needed` files.
@@ -133,11 +115,10 @@ pub(super) fn relocate_store(
             let old = ContentStore::open(&link)?.into_owned(SmallFiles::Separate);
             let new = ContentStore::open(&target)?
                 .with_durability(Durability::Synced)
-                .into_owned(allow_segments(dir));
+                .into_owned(SmallFiles::InSegments);
             if !old.is_fully_listed() {
                 return Err(io::Error::other("the old store cannot be read completely").into());
             }
-            old.replay_redo_log()?;
             for digest in needed.iter().filter(|digest| old.contains(**digest).is_some()) {
                 match old.read_small(*digest)? {
                     Some(contents) => drop(new.store_all(&[(*digest, contents)])?),

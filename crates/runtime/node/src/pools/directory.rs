@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use muster_migrate::settings;
 use muster_pool::{Definition, ENDED_MAX, JobEvent, Pool};
 use muster_store::{FileError, create_private};
 use serde::Serialize;
@@ -47,7 +48,9 @@ impl PoolDir {
 
     /// Reads the pool's definition.
     pub fn definition(&self) -> Result<Definition, FileError> {
-        read(&self.0.join(DEFINITION))
+        let mut definition: Definition = read(&self.0.join(DEFINITION), |_| {})?;
+        settings::convert_options(&mut definition.worker_options);
+        Ok(definition)
     }
 
     /// Writes the pool's definition.
@@ -72,7 +75,7 @@ impl PoolDir {
     /// Reads the pool's state, or returns an initial state if none is stored.
     pub fn state(&self) -> Result<Pool, FileError> {
         let path = self.0.join(STATE);
-        if path.exists() { read(&path) } else { Ok(Pool::default()) }
+        if path.exists() { read(&path, settings::convert_pool_state) } else { Ok(Pool::default()) }
     }
 
     /// Writes the pool's state, and removes the files of all but the last `ENDED_MAX` finished
@@ -161,8 +164,15 @@ impl PoolDir {
     }
 }
 
-fn read<T: DeserializeOwned>(path: &Path) -> Result<T, FileError> {
-    let value = fs::read(path).and_then(|text| Ok(serde_json::from_slice(&text)?));
+fn read<T: DeserializeOwned>(
+    path: &Path,
+    convert: fn(&mut serde_json::Value),
+) -> Result<T, FileError> {
+    let value = fs::read(path).and_then(|text| {
+        let mut value = serde_json::from_slice(&text)?;
+        convert(&mut value);
+        Ok(serde_json::from_value(value)?)
+    });
     value.map_err(|source| FileError::new(path, source))
 }
 

@@ -63,16 +63,13 @@ impl ContentStore {
     }
 
     /// Pairs each digest with its file's current metadata (`Stamp`), skipping missing files.
-    pub(super) fn with_stamps(
-        &self,
-        digests: impl IntoIterator<Item = Digest>,
-    ) -> Vec<(Digest, Stamp)> {
+    fn with_stamps(&self, digests: impl IntoIterator<Item = Digest>) -> Vec<(Digest, Stamp)> {
         let with_stamp = |digest| Some((digest, self.stamp(digest, FileUse::Data)?));
         digests.into_iter().filter_map(with_stamp).collect()
     }
 
     /// Syncs files and their directories.
-    pub(super) fn sync_files(&self, files: Vec<(Digest, Stamp)>) -> Result<(), ContentError> {
+    fn sync_files(&self, files: Vec<(Digest, Stamp)>) -> Result<(), ContentError> {
         let mut paths: Vec<PathBuf> = files.iter().map(|(digest, _)| self.path(*digest)).collect();
         // Start writeback for all files first, so that each sync has little left to wait for.
         let opened = paths.iter().filter_map(|path| File::open(path).ok());

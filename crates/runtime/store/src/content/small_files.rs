@@ -27,7 +27,7 @@ use super::{ContentError, ContentStore, FileUse, lock};
 pub enum SmallFiles {
     /// As entries of segments.
     InSegments,
-    /// As one file each, which older releases can read.
+    /// As one file each.
     Separate,
 }
 

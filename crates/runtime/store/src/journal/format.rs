@@ -35,10 +35,10 @@ pub(super) enum FileKind {
 
 impl FileHeader {
     pub(super) fn encode(self, kind: FileKind) -> [u8; FILE_HEADER_BYTES] {
-        self.encode_as(kind, VERSION)
-    }
-
-    pub(super) fn encode_as(self, kind: FileKind, version: u16) -> [u8; FILE_HEADER_BYTES] {
+        let version = match kind {
+            FileKind::Segment => VERSION,
+            FileKind::Manifest => MANIFEST_VERSION,
+        };
         let mut bytes = [0; FILE_HEADER_BYTES];
         bytes[0..8].copy_from_slice(kind.magic());
         bytes[8..10].copy_from_slice(&version.to_le_bytes());
@@ -58,7 +58,7 @@ impl FileHeader {
             return Err(JournalError::Foreign { file: file.into() });
         }
         let version = u16::from_le_bytes(read_array(bytes, 8));
-        if version > VERSION_WITH_PACKED_OBJECTS {
+        if version > MANIFEST_VERSION {
             return Err(JournalError::Newer { file: file.into(), version });
         }
         let mut padded = [0; FILE_HEADER_BYTES];
@@ -221,11 +221,10 @@ fn read_array<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
 }
 
 /// The base format version, used by all journal segments.
-pub(super) const VERSION: u16 = 1;
-/// The manifest version of a daemon whose content store packs small objects into shared files.
-/// Older releases cannot read those objects, and the higher version makes them refuse to open the
-/// state. The journal's own layout is the same as in `VERSION`.
-pub(super) const VERSION_WITH_PACKED_OBJECTS: u16 = 2;
+const VERSION: u16 = 1;
+/// The version of manifests. It says that the daemon's store may have segments. The layout is the
+/// same as in `VERSION`.
+const MANIFEST_VERSION: u16 = 2;
 /// The length of a file header. Its fields and their sizes in bytes are: magic (8), version (2),
 /// padding (2), salt (4), generation (8), number (8), LSN (8) and checksum (4).
 pub(super) const FILE_HEADER_BYTES: usize = 44;

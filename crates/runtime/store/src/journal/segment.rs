@@ -7,8 +7,8 @@ use std::path::Path;
 
 use super::error::JournalError;
 use super::format::{
-    FILE_HEADER_BYTES, FileHeader, FileKind, FileName, VERSION, VERSION_WITH_PACKED_OBJECTS,
-    list_files, manifest_path, segment_path, temporary_path,
+    FILE_HEADER_BYTES, FileHeader, FileKind, FileName, list_files, manifest_path, segment_path,
+    temporary_path,
 };
 use super::replay::Replay;
 use super::scan::SegmentReader;
@@ -94,45 +94,9 @@ impl SegmentWriter {
     }
 }
 
-/// Writes the next manifest to a temporary file, keeping the current format version.
-/// `activate_manifest` puts it in place.
+/// Writes the next manifest to a temporary file. `activate_manifest` puts it in place.
 pub(super) fn write_new_manifest(dir: &Path, header: FileHeader) -> io::Result<()> {
-    write_temporary(
-        &manifest_path(dir),
-        &header.encode_as(FileKind::Manifest, manifest_version(dir)?),
-    )
-    .map(drop)
-}
-
-/// Raises the format version of the journal in `dir`, so that older releases refuse to open it.
-///
-/// Call this before the content store packs small objects into shared files, because older releases
-/// cannot read packed objects.
-///
-/// The caller must have the journal open, and must not write to it during this call.
-///
-/// # Errors
-/// Fails if the manifest cannot be replaced. The content store must then not pack objects.
-pub fn require_packed_object_support(dir: &Path) -> Result<(), JournalError> {
-    if manifest_version(dir)? < VERSION_WITH_PACKED_OBJECTS {
-        let header = super::replay::read_manifest(dir)?;
-        write_temporary(
-            &manifest_path(dir),
-            &header.encode_as(FileKind::Manifest, VERSION_WITH_PACKED_OBJECTS),
-        )?;
-        activate_manifest(dir)?;
-    }
-    Ok(())
-}
-
-/// Reads the format version, which follows the 8-byte magic number. Defaults to `VERSION`.
-fn manifest_version(dir: &Path) -> io::Result<u16> {
-    let mut version = VERSION.to_le_bytes();
-    match File::open(manifest_path(dir)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        opened => opened?.read_exact_at(&mut version, 8)?,
-    }
-    Ok(u16::from_le_bytes(version))
+    write_temporary(&manifest_path(dir), &header.encode(FileKind::Manifest)).map(drop)
 }
 
 /// Activates the new manifest. After an error, a crash may leave either the old or the new

@@ -33,8 +33,8 @@ pub struct ServiceDefinition {
     /// The service's working directory.
     directory: PathBuf,
     environment: Variables,
-    /// The umask and resource limits. `None` for a service from an earlier release, which stored
-    /// only a few variables and inherits everything else from whatever starts it.
+    /// The umask and resource limits. A service without them inherits these settings, and the
+    /// variables that it does not store, from whatever starts it.
     #[serde(default)]
     settings: Option<ProcessSettings>,
     /// The host on which the service was installed. Other hosts may share the home directory.
@@ -323,8 +323,8 @@ impl ServiceDefinition {
 
     fn command(&self) -> Command {
         let mut command = Command::new(&self.program);
-        // Inherit only the variables that are never stored, such as secrets. A service from an
-        // earlier release has no `settings`, and inherits all variables.
+        // Inherit only the variables that are never stored, such as secrets. A service without
+        // `settings` inherits all variables.
         if self.settings.is_some() {
             command.env_clear().envs(environment::unstored_variables());
         }
@@ -383,7 +383,8 @@ pub fn all(dir: Option<&Path>) -> Result<Vec<ServiceDefinition>, CommandError> {
         let text = fs::read(&path);
         let definition =
             text.and_then(|text| Ok(serde_json::from_slice::<ServiceDefinition>(&text)?));
-        let definition = definition.map_err(|source| FileError::new(&path, source))?;
+        let mut definition = definition.map_err(|source| FileError::new(&path, source))?;
+        muster_migrate::settings::convert_command(&mut definition.words);
         Ok(ServiceDefinition { place: service_path, ..definition })
     };
     service_paths.into_iter().map(read).collect()

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use muster_master::{DurableState, MasterEvent};
-use muster_proto::machine::Record as _;
-use muster_store::journal::{self, JOURNAL_DIR};
+use muster_migrate::{MigrateError, journal};
+use muster_store::journal::JOURNAL_DIR;
 
 /// A summary of the unfinished work in a stopped master's journal.
 #[derive(Clone, Debug)]
@@ -21,10 +21,11 @@ impl StoppedMaster {
     /// Reads the journal in `state_dir` without modifying it. Returns `None` on failure.
     pub fn read(state_dir: &Path) -> Option<StoppedMaster> {
         let mut state = DurableState::default();
-        for record in journal::read(&state_dir.join(JOURNAL_DIR)).ok()? {
-            // A record is a (sequence number, payload) pair.
-            state.apply(&MasterEvent::decode(&record.ok()?.1).ok()?);
-        }
+        let apply = |_, event: &MasterEvent| {
+            state.apply(event);
+            Ok::<_, MigrateError>(())
+        };
+        journal::read(&state_dir.join(JOURNAL_DIR), apply).ok()?;
         Some(StoppedMaster {
             open_tasks: state.open.len(),
             undelivered: state.undelivered.len(),

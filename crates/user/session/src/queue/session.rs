@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use crate::ClientOptions;
 use crate::connect::find_master::RECONNECT_TIMEOUT;
+use muster_migrate::keyed_submit::EarlierTask;
 use muster_plan::destinations::Destinations;
 use muster_plan::library::TaskInputs;
 use muster_proto::Role;
@@ -34,7 +35,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::awaited::dependency_numbers;
 use super::batches::{has_same_template, into_batches, unique_files};
-use super::legacy_keys::{EarlierTask, LegacyKeys};
+use super::keyed_submits::KeyedSubmits;
 use super::live_output::LiveOutputReader;
 use super::notes::print_message;
 use super::observer::QueueObserver;
@@ -78,7 +79,7 @@ pub(super) struct SubmitProgress {
     /// own master.
     next_task: TaskId,
     keys: TaskKeys,
-    legacy_keys: LegacyKeys,
+    keyed_submits: KeyedSubmits,
     unsent: UnsentTasks,
 }
 
@@ -348,11 +349,11 @@ impl QueueSession<'_> {
             let run_task = self.state.run_task(task.number);
             task.body.output_dir =
                 self.signer.as_ref().and_then(|signer| Some(run_task.as_ref()?.output_dir(signer)));
-            // A resumed `map` call, or a key in the legacy format, may refer to a task that the
+            // A resumed `map` call, or a key in a keyed submit, may refer to a task that the
             // master already has. That earlier task is either reused or replaced.
             let earlier = match run_task.and_then(|run_task| run_task.adopted_task()) {
                 Some(id) => EarlierTask::Continued(id),
-                None => progress.legacy_keys.take_earlier(&self.client, &task).await?,
+                None => progress.keyed_submits.take_earlier(&self.client, &task).await?,
             };
             match earlier {
                 EarlierTask::Continued(id) if self.state.reuse_earlier(task.number, id) => {
@@ -427,7 +428,7 @@ impl QueueSession<'_> {
         (!is_free).then_some("another open task of this queue has the same key")
     }
 
-    /// Cancels earlier tasks that new tasks with the same keys replace (see `legacy_keys`).
+    /// Cancels earlier tasks that new tasks with the same keys replace (see `keyed_submits`).
     ///
     /// If the queue has its own master, the application still receives the outcomes of the
     /// cancelled tasks. At a shared master, these outcomes are dropped.

@@ -128,7 +128,7 @@ fn parse_line(line: &str) -> Option<(TaskId, LoggedSubmission)> {
     let entry = LoggedSubmission {
         destinations: line["outputs"].as_array()?.iter().filter_map(destination).collect(),
         at_submit: StateAtSubmit {
-            // Earlier releases did not log the time.
+            // A line may lack the time.
             at_ms: line["at_ms"].as_u64().unwrap_or_else(wall_ms),
             files: Vec::new(),
             predecessors: serde_json::from_value(line["after"].clone()).unwrap_or_default(),

@@ -32,7 +32,7 @@ use muster_study::fingerprint::{
 use muster_study::paths::with_directories;
 use muster_study::records::run_record::{RunStart, TaskEntry};
 
-use super::legacy::OldVersions;
+use super::summarised_inputs::SummarisedInputs;
 use super::{ResumeNotes, RunPlan};
 
 /// The comparison for one resume.
@@ -53,8 +53,8 @@ pub(super) struct Comparison<'a> {
     unrecorded_outputs: HashMap<String, &'a Submitted>,
     /// Reads the current fingerprints of the tasks' files.
     fingerprinter: Fingerprinter,
-    /// Checks records of release 0.4, which have one digest for all inputs and no fingerprints.
-    old_versions: OldVersions,
+    /// Checks entries that have one digest for all inputs and no fingerprints.
+    summarised_inputs: SummarisedInputs,
     /// The current state of the files that all tasks share.
     shared: Rc<FileSet>,
     /// Caches the changed shared inputs, by run index and the time when the inputs were read.
@@ -129,7 +129,7 @@ impl<'a> Comparison<'a> {
                 .filter_map(|task| Some(earlier.time_of(task.open.as_ref()?)))
                 .min(),
             muster_files: starts.flat_map(|start| &start.own_files).map(String::as_str).collect(),
-            old_versions: OldVersions::default(),
+            summarised_inputs: SummarisedInputs::default(),
             shared: Rc::new(shared),
             shared_changes: HashMap::new(),
             directory_changes: HashMap::new(),
@@ -175,17 +175,18 @@ impl<'a> Comparison<'a> {
                 None => edited.push(file.path.clone()),
             }
         }
-        let has_legacy_digest = outcome.is_converted && outcome.inputs_at.is_none();
-        let changes = self.changes(task, has_legacy_digest);
+        let summary = outcome.input_summary.as_ref().filter(|summary| summary.read_at.is_none());
+        let changes = self.changes(task, summary.is_some());
         if state == EarlierTask::Succeeded
-            && (has_legacy_digest
-                && !self.old_versions.is_current(
+            && (summary.is_some_and(|summary| {
+                !self.summarised_inputs.are_current(
                     &self.fingerprinter,
                     self.ensemble,
                     position,
-                    outcome,
+                    summary,
+                    &outcome.delivered,
                 )
-                || self.has_fewer_predecessors(task)
+            }) || self.has_fewer_predecessors(task)
                 || changes
                     .iter()
                     .flat_map(|list| list.iter())
@@ -369,7 +370,8 @@ impl<'a> Comparison<'a> {
             || is_redirected
             || input.is_in_place && self.is_from_unrecorded_predecessor(task, path)
             || matching_writes.clone().any(|write| self.is_predecessor(task, write))
-            || task.outcome.is_some_and(|outcome| outcome.logs.contains(path))
+            || (task.outcome.and_then(|outcome| outcome.input_summary.as_ref()))
+                .is_some_and(|summary| summary.logs.contains(path))
         {
             return false;
         }
@@ -506,23 +508,29 @@ impl<'a> Comparison<'a> {
 
     /// Returns two lists: the changed shared inputs, and the changed inputs of this task alone.
     ///
-    /// `has_legacy_digest` is set for a record of release 0.4, which has one digest for all inputs.
+    /// `has_one_digest` is set for an entry that has one digest for all inputs.
     /// The caller checks that digest, so only the files that it omits need to be found here.
-    fn changes(&mut self, task: ComparedTask<'_>, has_legacy_digest: bool) -> [Rc<[Change]>; 2] {
+    fn changes(&mut self, task: ComparedTask<'_>, has_one_digest: bool) -> [Rc<[Change]>; 2] {
         let run = &self.earlier.runs[task.submitted.run];
         let planned = &task.submitted.planned;
         let mut task_files = self.fingerprinter.read(self.ensemble, Some(task.position));
         self.ensemble.add_site_digests(&mut task_files);
-        // Records of release 0.4 have no fingerprints, so fall back to comparing timestamps.
+        // Without fingerprints, fall back to comparing timestamps.
         let since = task
             .outcome
-            .and_then(|outcome| outcome.inputs_at.or(outcome.read_at))
+            .and_then(|outcome| {
+                outcome
+                    .input_summary
+                    .as_ref()
+                    .and_then(|summary| summary.read_at)
+                    .or(outcome.read_at)
+            })
             .unwrap_or(self.earlier.time_of(task.submitted));
         let is_newer = |input: &InputState, is_in_directory: bool| {
             let metadata = run.start.locate(&input.path).metadata();
             metadata.is_ok_and(|metadata| {
-                if input.is_in_place || has_legacy_digest {
-                    (is_in_directory || input.is_declared || !has_legacy_digest)
+                if input.is_in_place || has_one_digest {
+                    (is_in_directory || input.is_declared || !has_one_digest)
                         && run.ended_ms > 0
                         && is_after((metadata.mtime(), metadata.mtime_nsec()), run.ended_ms)
                 } else {

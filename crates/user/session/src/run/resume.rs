@@ -27,7 +27,7 @@ use muster_study::study::{Row, Study, Try};
 
 use super::final_scan::read_scanned_study;
 use super::stored_outputs::{CheckedOutputs, check_outputs};
-use super::{ResumeNotes, RunPlan, legacy};
+use super::{ResumeNotes, RunPlan, unrecorded_tasks};
 use crate::receive::overlaps::find_overlapped;
 use crate::studies::join_master;
 use crate::{Client, FileError};
@@ -55,8 +55,8 @@ pub struct Resume {
     predecessor_runs: BTreeMap<TaskId, u64>,
     /// What the master knows about earlier tries that have started without succeeding.
     interrupted: HashMap<TaskId, InterruptedTask>,
-    /// The pending tasks of a killed run from an earlier release.
-    legacy_tasks: legacy::KilledRunTasks,
+    /// The pending tasks of a killed run that no record lists.
+    unrecorded: unrecorded_tasks::KilledRunTasks,
     stored_outputs: CheckedOutputs,
     /// Successful in-place tasks of which two attempts ran at the same time. Their files may be
     /// corrupt, so the tasks count as failed.
@@ -116,7 +116,7 @@ impl Resume {
             planned_identities,
             predecessor_runs: BTreeMap::new(),
             interrupted: HashMap::new(),
-            legacy_tasks: legacy::KilledRunTasks::default(),
+            unrecorded: unrecorded_tasks::KilledRunTasks::default(),
             stored_outputs: CheckedOutputs::default(),
             overlapped: Vec::new(),
             fixed_options: None,
@@ -159,7 +159,7 @@ impl Resume {
             })
             .collect();
         self.find_interrupted(client, plan).await?;
-        self.legacy_tasks = legacy::find_open_tasks(
+        self.unrecorded = unrecorded_tasks::find_open_tasks(
             client,
             &plan.start.master,
             &plan.start.locate(&plan.start.job_log),

@@ -181,7 +181,7 @@ impl Submitter {
                 ranges: vec![range],
                 ..SubmittedPart::default()
             });
-            // A task from an earlier release has no record, so add it to this run's record.
+            // A task that no record lists is added to this run's record.
             if let (None, Some(run), Some(recorder)) =
                 (adopted_task.place, self.run, &self.options.recorder)
                 && let Ok(mut recorder) = recorder.try_lock()

@@ -256,7 +256,7 @@ impl<'a> Search<'a> {
         written.filter(|path| !self.is_known(path)).cloned().collect()
     }
 
-    /// Finds changed files by modification time, for runs of earlier releases, which have no
+    /// Finds changed files by modification time, for runs whose records have no
     /// snapshot.
     fn find_newer_files(&self, run: &RecordedRun) -> Vec<String> {
         let ended_ms = run.start.to_file_clock(run.ended_ms);

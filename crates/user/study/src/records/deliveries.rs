@@ -75,7 +75,7 @@ impl ResultSource {
         }
     }
 
-    /// Adds the task's identity and outputs. Records of earlier releases may have no plan.
+    /// Adds the task's identity and outputs. A record may have no plan.
     #[must_use]
     pub fn with_plan(mut self, start: &RunStart, planned: Option<&PlannedTask>) -> ResultSource {
         if let Some((row, planned)) = self.row.as_mut().zip(planned) {

@@ -11,7 +11,6 @@ use muster_proto::submit::SubmitKey;
 use muster_proto::task_set::TaskRange;
 use serde::{Deserialize, Serialize};
 
-use super::legacy;
 use super::run_record::{RunStart, describe_command};
 use super::submitted_tasks::{IndexEntry, SubmittedTasks, append_to_index};
 use crate::file_time::FileTime;
@@ -39,7 +38,7 @@ pub struct LastSubmit {
     /// The command's tasks in argument order, including tasks that a resume reused.
     pub ranges: Vec<TaskRange>,
     /// The command's newest task, used to detect a master that was restored from an older state and
-    /// lacks the task. `None` if an older release submitted the task.
+    /// lacks the task. `None` if unknown.
     pub newest: Option<TaskIdentity>,
 }
 
@@ -104,19 +103,12 @@ impl LastSubmit {
     pub fn all(name: &str) -> Result<Vec<LastSubmit>, CommandError> {
         let mut commands = Vec::new();
         for index in SubmittedTasks::of_name(name)? {
-            // Masters with wire version 1 report no id and therefore share one index, so filter it
-            // by name.
+            // The commands whose master is known only by its name share the index 0.
             let is_for_master =
                 |command: &LastSubmit| index.master != MasterId(0) || command.name == name;
             commands.extend(index.commands.into_iter().rev().filter(is_for_master));
         }
         commands.retain(|command| command.progress != SubmitProgress::Refused);
-        if let Some(legacy_submit) = legacy::last_submit(name) {
-            commands.insert(
-                commands.iter().take_while(|command| command.at >= legacy_submit.at).count(),
-                legacy_submit,
-            );
-        }
         Ok(commands)
     }
 

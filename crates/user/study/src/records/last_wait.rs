@@ -6,14 +6,15 @@
 
 use std::collections::BTreeSet;
 
+use muster_migrate::named_files;
 use muster_proto::MasterId;
 use muster_proto::diagnostic::ExitCode;
 use muster_proto::numbering::Numbering;
 use muster_proto::task_set::{TaskRange, TaskSet};
 use serde::{Deserialize, Serialize};
 
-use super::legacy;
 use super::submitted_tasks::{IndexEntry, SubmittedTasks, append_to_index};
+use crate::dirs;
 
 /// The latest waits at one master.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,19 +50,14 @@ impl WaitScope {
 }
 
 impl LastWaits {
-    /// Returns the last waits at a master. `name` is needed for the files of earlier releases.
+    /// Returns the last waits at a master. The master is called `name`.
     pub fn read(master: MasterId, name: &str) -> LastWaits {
         let recorded = SubmittedTasks::read(master).ok().and_then(|index| index.last_waits);
-        let old = || {
-            let (exit, is_complete) = legacy::last_wait(master, name)?;
-            Some(LastWaits::of_exit(exit, is_complete))
+        let converted = || {
+            let (exit, is_complete) = named_files::last_wait(&dirs::state().ok()?, master, name)?;
+            Some(LastWaits { exit, is_interrupted: !is_complete, ..LastWaits::default() })
         };
-        recorded.or_else(old).unwrap_or_default()
-    }
-
-    /// Converts the saved exit code of an earlier release.
-    pub(super) fn of_exit(exit: u8, is_complete: bool) -> LastWaits {
-        LastWaits { exit, is_interrupted: !is_complete, ..LastWaits::default() }
+        recorded.or_else(converted).unwrap_or_default()
     }
 
     /// Returns the failure in [`LastWaits::exit`].

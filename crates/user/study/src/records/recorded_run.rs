@@ -12,9 +12,8 @@ use muster_proto::TaskId;
 use muster_proto::wire::KnownState;
 use muster_store::FileError;
 
-use super::legacy;
 use super::run_record::{
-    PlannedTask, RunEntry, RunRecord, RunStart, Settlement, StoredMap, TaskEntry,
+    PlannedTask, RECORD_VERSION, RunEntry, RunRecord, RunStart, Settlement, StoredMap, TaskEntry,
 };
 use super::snapshots::DirectoryChanges;
 use super::updates::RunUpdate;
@@ -85,7 +84,7 @@ pub struct RunFiles {
     /// since their tasks ended. The value is the time at which the last task ended.
     pub unscanned: BTreeMap<Option<FileTime>, u64>,
     /// The files that were modified while `--in-place` tasks without declared outputs ran. Only
-    /// release 0.5 recorded them.
+    /// a record without snapshots lists them.
     pub undeclared: Vec<String>,
 }
 
@@ -216,7 +215,7 @@ impl RecordedRun {
 
     /// Adds the part `read_at` to `unscanned`, if it needs a scan of the directory.
     fn expect_scan(&mut self, read_at: Option<FileTime>) {
-        // Version 0 is the record format up to release 0.5.
+        // A record of version 0 has no snapshots.
         if self.start.version > 0 && self.needs_final_scan(read_at) {
             self.files.unscanned.insert(read_at, self.ended_ms);
         }
@@ -238,7 +237,7 @@ impl RecordedRun {
 
     /// Returns whether the run started its own local master.
     pub fn is_embedded(&self) -> bool {
-        // An empty master name proves this only in the current format, which has fingerprints.
+        // An empty master name proves this only in a record with fingerprints.
         self.start.master.is_empty() && (self.start.has_fingerprints || self.planned.is_empty())
     }
 
@@ -335,10 +334,14 @@ impl EntryReader {
 
     /// Reads an ended task. Fails like [`EntryReader::planned`].
     pub fn end(&mut self, run: &RecordedRun, offset: u64) -> Result<TaskEntry, FileError> {
-        let RunEntry::Task(mut end) = self.ends.read(run.path(), offset)? else {
+        let entry = if run.start.version == RECORD_VERSION {
+            Some(self.ends.read(run.path(), offset)?)
+        } else {
+            run.start.convert_entry(self.ends.read(run.path(), offset)?)
+        };
+        let Some(RunEntry::Task(end)) = entry else {
             return Err(replaced_error(run));
         };
-        legacy::upgrade_task_entry(&run.start, &mut end);
         Ok(end)
     }
 

@@ -48,7 +48,7 @@ pub struct TaskInRun<'a> {
     pub number: u64,
     /// When a retry reread the task's inputs, if it did.
     pub read_at: Option<FileTime>,
-    /// The task as it was submitted. May be missing in records of earlier releases.
+    /// The task as it was submitted. `None` if the record does not list it.
     pub planned: Option<&'a PlannedTask>,
     /// The task's outcome, if it was delivered to this computer.
     pub end: Option<&'a TaskEntry>,
@@ -170,11 +170,10 @@ impl RecordedTasks {
             return Ok(None);
         };
         let is_listed = run.planned_in(number, read_at).is_some();
-        // An old record of `muster submit` (which has no job log) lists only its first tasks, so
-        // reading on would not find a later task.
-        let exceeds_legacy_limit =
-            run.start.version == 0 && run.start.job_log.is_empty() && number > LEGACY_TASKS_MAX;
-        if !is_listed && !exceeds_legacy_limit {
+        let is_omitted = run.start.version == 0
+            && run.start.job_log.is_empty()
+            && number > muster_migrate::run_record::SUBMIT_TASKS_MAX;
+        if !is_listed && !is_omitted {
             // Read the record's new lines, because the run may still have been submitting when the
             // record was loaded.
             run.read_new_entries()?;
@@ -268,6 +267,3 @@ impl TaskInRun<'_> {
         )
     }
 }
-
-/// Maximum number of tasks listed in a submit's record, up to release 0.5.
-const LEGACY_TASKS_MAX: u64 = 100_000;

@@ -2,7 +2,7 @@
 //! files again.
 //!
 //! The arguments are signed and stored at the master, as the submit's *note*. The local run record
-//! has them too, in case the master is too old to store notes or the arguments are too long.
+//! has them too, in case the arguments are too long.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -35,10 +35,10 @@ pub struct RememberedSubmit {
     /// have the rows 0 to 2.
     pub(super) runs: Vec<(u64, u64, u64)>,
     /// The submit's last task, used to detect a master that was restored from an older state and
-    /// lacks the task. `None` if an older release submitted the task.
+    /// lacks the task. `None` if unknown.
     #[serde(default)]
     pub(super) last: Option<TaskIdentity>,
-    /// `None` if an older release made the submit.
+    /// `None` if it was not recorded.
     #[serde(default)]
     pub context: Option<SubmitContext>,
     /// The id under which the master stores the submit, if it does.

@@ -118,7 +118,7 @@ fn catch_up(state: &Path) -> Result<(), FileError> {
         }
     }
     // Keep the mark below the newest run, because its record may still be discarded and its number
-    // reused. If an earlier release reuses the number, it writes no index entry, and this function
+    // reused. If a run reuses the number without writing an index entry, this function
     // finds that run only if it is above the mark.
     let [.., second_newest, _] = new_runs[..] else {
         return Ok(());
@@ -165,7 +165,7 @@ mod tests {
                 .add(&[RunEntry::Task(task_entry)])
                 .unwrap();
         }
-        // Simulate a run of an earlier release, which has a record but no index entry.
+        // Simulate a run that has a record but no index entry.
         fs::write(state.join("records/6"), "{\"directory\":\"/a\"}\n").unwrap();
 
         for _ in ["as written", "rebuilt"] {

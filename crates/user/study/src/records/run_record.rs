@@ -11,6 +11,7 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use muster_migrate::run_record::{InputSummary, convert_entry};
 use muster_proto::outcome::{ReturnedFile, RunResult};
 use muster_proto::submit::SubmitKey;
 use muster_proto::task::{DataPlace, FileRef, SiteDestination};
@@ -24,10 +25,10 @@ use crate::file_time::{FileTime, file_system_time, to_ms};
 use crate::fingerprint::{FileSet, Listing, TouchedFile};
 use crate::paths::{local_path, normalize, text_of};
 use crate::records::remembered_submits::SubmitContext;
+use crate::records::run_index;
 use crate::records::snapshots::{self, DirectoryChanges};
 use crate::records::submitted_tasks::SubmitDescription;
 use crate::records::updates::{EncodedChanges, RunUpdate};
-use crate::records::{legacy, run_index};
 use crate::stream_store::StreamPlace;
 use crate::{dirs, lines};
 
@@ -36,7 +37,7 @@ use crate::{dirs, lines};
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RunStart {
-    /// The format of the record: [`RECORD_VERSION`], or 0 up to release 0.5.
+    /// The format of the record: [`RECORD_VERSION`], or 0 if its entries need a conversion.
     pub version: u32,
     /// The start time in milliseconds since 1970.
     pub started_ms: u64,
@@ -52,7 +53,7 @@ pub struct RunStart {
     /// The number of tasks in the run.
     pub tasks: u64,
     /// Whether the run started over, and so replaces the outcomes of earlier runs with the same job
-    /// log. Only old releases write this field.
+    /// log. Only a record of version 0 can say so.
     #[serde(skip_serializing)]
     pub replaces_earlier: bool,
     /// Whether the tasks run in the user's directory instead of sandboxes.
@@ -71,7 +72,6 @@ pub struct RunStart {
     /// The earlier runs that this run depends on, directly or indirectly.
     pub earlier_steps: EarlierSteps,
     /// Whether the record stores the fingerprints of inputs, which show whether a file has changed.
-    /// Records of earlier releases do not.
     pub has_fingerprints: bool,
     /// Whether the command has no argument lists, so that all files belong to its only task.
     pub is_single: bool,
@@ -181,6 +181,12 @@ impl RunStart {
         relative_path.map_or_else(|| path.clone(), str::to_owned)
     }
 
+    /// Converts a line of this record, whose version is not the current one.
+    pub(super) fn convert_entry(&self, mut line: serde_json::Value) -> Option<RunEntry> {
+        convert_entry(&mut line, &|path| self.recorded_text(path));
+        serde_json::from_value(line).ok()
+    }
+
     /// Returns whether the tasks see the user's directory in their sandboxes.
     pub fn sees_directory(&self) -> bool {
         self.description.as_ref().is_some_and(|description| description.sees_directory)
@@ -198,7 +204,7 @@ impl RunStart {
     pub fn arguments(&self) -> Vec<String> {
         let has_named_files_only = !self.is_in_place && !self.sees_directory();
         if !self.is_map() {
-            // The record decides what the tasks see, because the default depends on the release.
+            // The record decides what the tasks see, whatever the default is.
             let sandbox = has_named_files_only.then(|| "--sandbox".to_owned());
             return sandbox.into_iter().chain(self.words.iter().skip(1).cloned()).collect();
         }
@@ -252,7 +258,8 @@ pub enum RunEntry {
     /// The result of scanning the finished tasks' directories: the files that have changed since
     /// the run started.
     Examined(DirectoryChanges),
-    /// Release 0.5: the files that were modified while tasks without declared outputs ran in place.
+    /// The files that were modified while tasks without declared outputs ran in place, in a record
+    /// without snapshots.
     Undeclared(Vec<String>),
     /// The task with this identity was cancelled before it started.
     Withdrawn(u64),
@@ -302,7 +309,7 @@ pub struct PlannedTask {
     /// The destinations of outputs in site storage.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub destinations: Vec<SiteDestination>,
-    /// The files that only this task uses. `None` in records of earlier releases.
+    /// The files that only this task uses. `None` in a record without fingerprints.
     pub files: Option<FileSet>,
     /// When a retry reread the task's inputs, if it did.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -390,18 +397,9 @@ pub struct TaskEntry {
     /// Whether bash ran the command, although `command` shows `sh`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_in_bash: bool,
-    /// Whether the entry was converted from release 0.4.
-    #[serde(skip)]
-    pub is_converted: bool,
-    /// Release 0.4: when the inputs were read, if their digest is unknown.
+    /// What is known about the inputs, in a converted entry without fingerprints.
     #[serde(skip_serializing)]
-    pub inputs_at: Option<FileTime>,
-    /// Release 0.4: the digest of the inputs.
-    #[serde(skip_serializing)]
-    pub version: Option<u64>,
-    /// Release 0.4: the shared files that have changed during the run.
-    #[serde(skip_serializing)]
-    pub logs: Vec<String>,
+    pub input_summary: Option<InputSummary>,
     /// The path and content digest of the task's outputs, up to a limit. A directory has digest 0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub delivered: Vec<(String, u64)>,
@@ -570,12 +568,15 @@ impl RunRecord {
             );
             return Err(FileError::new(&self.path, io::Error::other(reason)));
         }
-        self.offset = lines::read(&self.path, self.offset, &mut |offset, mut entry| {
-            if let RunEntry::Task(task_entry) = &mut entry {
-                legacy::upgrade_task_entry(&self.start, task_entry);
-            }
-            visit(offset, entry);
-        })?;
+        self.offset = if self.start.version == RECORD_VERSION {
+            lines::read(&self.path, self.offset, visit)?
+        } else {
+            lines::read(&self.path, self.offset, &mut |offset, line| {
+                if let Some(entry) = self.start.convert_entry(line) {
+                    visit(offset, entry);
+                }
+            })?
+        };
         Ok(())
     }
 }
@@ -618,7 +619,7 @@ fn remove_expired(state_dir: &Path, numbers: &[u64], newest: &File) {
     }
 }
 
-/// The format of new records. Since version 1, a record lists every task of a submit and can have
+/// The format of new records. Unlike version 0, it lists every task of a submit and can have
 /// snapshots (see the module `snapshots`).
 pub const RECORD_VERSION: u32 = 1;
 /// The directory of the records, below the state directory.

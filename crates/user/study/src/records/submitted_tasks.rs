@@ -31,7 +31,6 @@ use crate::file_time::{FileTime, file_system_time};
 use crate::paths::{local_path, text_of};
 use crate::records::last_submit::LastSubmit;
 use crate::records::last_wait::LastWaits;
-use crate::records::legacy;
 use crate::records::run_record::RECORDS_DIR;
 use crate::{dirs, lines};
 
@@ -44,8 +43,6 @@ pub(super) enum IndexEntry {
     Names(FileTime, Vec<String>),
     /// A command that has submitted tasks.
     Command(LastSubmit),
-    /// Up to release 0.6: the exit code of a `muster wait all`, and whether all tasks had ended.
-    Waited(u8, bool),
     /// What the latest waits have covered.
     WaitedFor(LastWaits),
     /// Tasks that were retried at a master that does not remember retries itself.
@@ -242,7 +239,6 @@ impl SubmittedTasks {
     pub fn read(master: MasterId) -> Result<SubmittedTasks, CommandError> {
         let mut tasks =
             SubmittedTasks { master, path: path_of(master)?, ..SubmittedTasks::default() };
-        legacy::index_entries(master)?.into_iter().for_each(|entry| tasks.add(entry));
         tasks.read_new_lines()?;
         Ok(tasks)
     }
@@ -254,18 +250,14 @@ impl SubmittedTasks {
 
     /// Reads the indexes of all masters that have been called `name`, most recent first.
     pub(super) fn of_name(name: &str) -> Result<Vec<SubmittedTasks>, CommandError> {
-        let legacy_masters = legacy::masters_of(name);
         let mut indexes = Vec::new();
         let files = fs::read_dir(index_dir()?).into_iter().flatten().flatten();
         let ids = files.filter_map(|file| u64::from_str_radix(file.file_name().to_str()?, 16).ok());
-        for master in BTreeSet::from_iter(ids.map(MasterId).chain(legacy_masters.iter().copied())) {
+        for master in BTreeSet::from_iter(ids.map(MasterId)) {
             let index = SubmittedTasks::read(master)?;
-            let recency = (
-                index.names.get(name).copied(),
-                legacy_masters.iter().rposition(|legacy_master| *legacy_master == master),
-            );
-            // `(None, None)` means that this master has never had the name.
-            indexes.extend((recency != (None, None)).then_some((recency, index)));
+            if let Some(&recency) = index.names.get(name) {
+                indexes.push((recency, index));
+            }
         }
         indexes.sort_by_key(|(recency, _)| *recency);
         Ok(indexes.into_iter().rev().take(MASTERS_PER_NAME_MAX).map(|(_, index)| index).collect())
@@ -445,15 +437,13 @@ impl SubmittedTasks {
             }
             IndexEntry::Command(command) => {
                 let mut recent = self.commands.iter_mut().rev().take(CONCURRENT_COMMANDS_MAX);
-                match recent
-                    .find(|existing| (existing.at, existing.key) == (command.at, command.key))
-                {
+                match recent.find(|existing| {
+                    (existing.at, existing.key, &existing.name)
+                        == (command.at, command.key, &command.name)
+                }) {
                     Some(existing) => *existing = command,
                     None => self.commands.push(command),
                 }
-            }
-            IndexEntry::Waited(exit, is_complete) => {
-                self.last_waits = Some(LastWaits::of_exit(exit, is_complete));
             }
             IndexEntry::WaitedFor(waits) => self.last_waits = Some(waits),
             IndexEntry::Retried(tasks) => self.retried.extend(tasks),

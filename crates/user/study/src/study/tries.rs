@@ -173,7 +173,7 @@ impl<'a> TryFinder<'a> {
             let listed = Try {
                 state: state_of_unplanned(run),
                 settlement: run.settlement(identity, None, 0),
-                // An older release did not record whether a task had started again.
+                // A record without fingerprints does not say whether a task had started again.
                 may_have_started: !run.start.has_fingerprints,
                 ..self.new_try(index, None, None)
             };
@@ -305,7 +305,7 @@ pub(super) fn state_of_unplanned(run: &RecordedRun) -> KnownState {
 
 fn identity_of(run: &RecordedRun, number: u64) -> u64 {
     let line = run.planned_lines(number).chain(run.end_lines(number)).next();
-    // Release 0.5 recorded only the first tasks of a large submit.
+    // A record of version 0 lists only the first tasks of a large submit.
     let recorded = line.map(|line| line.identity).filter(|identity| *identity != 0);
     recorded.unwrap_or_else(|| short_digest(&(run.number, number)))
 }

@@ -47,17 +47,17 @@ pub fn read_outputs<'a>(
     let statuses = up_to_date(makeflow, graph, logged, &mut files);
     let mut outputs = Outputs::new(makeflow, graph, logged);
     let lines =
-        convert_legacy_entries(makeflow, graph, logged, &statuses, &mut outputs, &mut files);
+        convert_inherited_entries(makeflow, graph, logged, &statuses, &mut outputs, &mut files);
     (outputs, statuses, lines)
 }
 
-/// Converts log entries written by Makeflow or an earlier release to the current format. Returns
+/// Converts log entries without file states, such as Makeflow's, to the current format. Returns
 /// the lines to append.
 ///
-/// Legacy entries lack two things: which files a rule owns, for example within an output directory,
+/// Such entries lack two things: which files a rule owns, for example within an output directory,
 /// and the rule's stamp (hashes of the state of its inputs and outputs). Both are inferred from the
 /// current files.
-fn convert_legacy_entries(
+fn convert_inherited_entries(
     makeflow: &Makeflow,
     graph: &Graph,
     logged: &Logged,
@@ -66,7 +66,7 @@ fn convert_legacy_entries(
     files: &mut HostFiles<'_>,
 ) -> String {
     let mut lines = String::new();
-    let legacy = &logged.inherited;
+    let inherited = &logged.inherited;
     let outdated_count = statuses.iter().filter(|status| **status == RuleStatus::Outdated).count();
     for number in graph.order() {
         let rule = &makeflow.rules[number as usize];
@@ -77,17 +77,18 @@ fn convert_legacy_entries(
         // Decide whether the rule ran under the old format. If Makeflow logged output names, look
         // for the rule's outputs among them. Otherwise look for the rule's number, unless a
         // `# MUSTER` line shows that the entries are already in the current format.
-        let has_run = if legacy.files.is_empty() {
-            legacy.rules.contains(&number) && !legacy.has_muster_line
+        let has_run = if inherited.files.is_empty() {
+            inherited.rules.contains(&number) && !inherited.has_muster_line
         } else {
-            outputs.names(number).any(|name| legacy.files.contains_key(&name_hash(name)))
+            outputs.names(number).any(|name| inherited.files.contains_key(&name_hash(name)))
         };
         if !has_recorded_outputs && (has_run || unstamped_success.is_some()) {
-            let has_ended = !logged.running.contains_key(&number) && legacy.rules.contains(&number);
-            let last_us = if has_ended { legacy.until_us } else { u64::MAX };
+            let has_ended =
+                !logged.running.contains_key(&number) && inherited.rules.contains(&number);
+            let last_us = if has_ended { inherited.until_us } else { u64::MAX };
             // The start and end of the period in which the rule may have written files.
             let period_us = [
-                legacy.since_us.unwrap_or_else(now_us),
+                inherited.since_us.unwrap_or_else(now_us),
                 unstamped_success.map_or(last_us, |success| success.at_us),
             ];
             lines += &outputs.infer_ownership(number, period_us);

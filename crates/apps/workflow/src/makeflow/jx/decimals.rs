@@ -7,8 +7,7 @@ pub enum Decimals {
     /// Like C's `%.16g`, as Makeflow does: `1`, `0.3`, `1e-05`.
     #[default]
     AsMakeflow,
-    /// Like JSON, as early Muster releases (wire version 8) did: `1.0`, `0.30000000000000004`,
-    /// `0.00001`.
+    /// Like JSON: `1.0`, `0.30000000000000004`, `0.00001`.
     AsJson,
 }
 

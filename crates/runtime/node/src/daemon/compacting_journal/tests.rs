@@ -7,6 +7,7 @@ use muster_proto::machine::InvalidRecord;
 use muster_testkit::SmallDisk;
 
 use super::*;
+use crate::daemon::state::open_journal;
 use crate::driver::journal_writer::JournalWriter;
 
 #[tokio::test]
@@ -16,7 +17,7 @@ async fn m6_a_failed_commit_frees_the_space_of_an_unfinished_compaction() {
     let Some(disk) = SmallDisk::mount_or_skip(dir.clone(), 64) else {
         return;
     };
-    let journal = open_journal::<Block>(&dir).unwrap().journal;
+    let journal = open_journal::<Block>(&dir).unwrap().migration.finish().unwrap();
     let mut journal = CompactingJournal::<AllBlocks>::new(journal, None);
     for number in 0..OLD_BLOCKS {
         journal.append(&vec![number; BLOCK_BYTES]);
@@ -56,6 +57,10 @@ const ALL_BLOCKS: u8 = OLD_BLOCKS + 24;
 /// A large record that consists of one repeated byte.
 #[derive(Clone, Debug, PartialEq)]
 struct Block(u8);
+
+impl muster_migrate::journal::StoredRecord for Block {
+    type Context = ();
+}
 
 impl Record for Block {
     fn encode(&self, buffer: &mut Vec<u8>) {

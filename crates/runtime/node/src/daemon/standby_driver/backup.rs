@@ -1,21 +1,22 @@
 //! Writes, verifies and restores backups of a running master.
 //!
-//! A backup file consists of `MAGIC`, a snapshot of the master's state as a sequence of
-//! `CopyItem`s, and a checksum.
+//! A backup file consists of a line with its format number, a snapshot of the master's state as
+//! a sequence of `CopyItem`s, and a checksum.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use muster_master::{DurableState, MasterEvent};
-use muster_proto::TaskId;
+use muster_migrate::journal::{convert_backup, encode};
+use muster_migrate::{FORMAT, Format, MigrateError};
 use muster_proto::diagnostic::Diagnostic;
-use muster_proto::machine::Record;
 use muster_proto::peer::is_name;
 use muster_proto::wire::CloseCode;
 use muster_proto::wire::copies::{CopyItem, CopyRequest};
+use muster_proto::{Lsn, TaskId};
 use muster_transfer::store_handle::blocking;
 use muster_transport::identity::Credentials;
 use serde::Serialize;
@@ -24,6 +25,7 @@ use super::items::{ItemReader, malformed};
 use super::pipe;
 use super::state_writer::StateWriter;
 use crate::copy_request::{CopyRequestError, send_request};
+use crate::daemon::state;
 
 /// A summary of a backup's contents.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -69,8 +71,11 @@ pub enum BackupError {
     File { path: PathBuf, source: io::Error },
     /// The file is not in a known backup format.
     #[error(
-        "{} is not a master's backup, or a later release wrote it; the file was not changed", .0.display())]
+        "{} is not a master's backup; the file was not changed", .0.display())]
     NotABackup(PathBuf),
+    /// The backup has a newer format.
+    #[error(transparent)]
+    Format(#[from] MigrateError),
     /// The file is truncated or corrupt.
     #[error("the backup {} is damaged: {why}", path.display())]
     Damaged { path: PathBuf, why: String },
@@ -123,7 +128,7 @@ pub async fn write(
     let mut accepted = send_request(address, credentials, &CopyRequest::Backup).await?;
     let (mut input, receive) = pipe::from_stream(&mut accepted.receiving);
     let written = blocking(move || {
-        file.write_all(MAGIC)?;
+        writeln!(file, "{MAGIC}{FORMAT}")?;
         io::copy(&mut input, &mut file)?;
         file.as_file().sync_all().map(|()| file)
     });
@@ -152,7 +157,8 @@ pub async fn write(
 /// # Errors
 /// See [`BackupError`].
 pub fn inspect(path: &Path) -> Result<BackupContents, BackupError> {
-    read_contents(&mut open(path)?).map_err(|error| {
+    let (mut items, format) = open(path)?;
+    read_contents(path, format, &mut items).map_err(|error| {
         let reason = if error.kind() == io::ErrorKind::UnexpectedEof {
             "the file is incomplete".to_owned()
         } else {
@@ -171,17 +177,28 @@ pub fn restore(path: &Path, state_dir: &Path) -> Result<(), BackupError> {
     if fs::read_dir(state_dir).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(BackupError::NotEmpty(state_dir.to_owned()));
     }
-    let mut items = open(path)?;
+    let (mut items, format) = open(path)?;
     let mut unpack = || {
         // Unpack into a subdirectory and move the entries up, because `state_dir` may be a mount
         // point, which a rename cannot replace.
-        crate::daemon::state::create_dir(state_dir).map_err(io::Error::other)?;
+        state::create_dir(state_dir).map_err(io::Error::other)?;
         let temporary = tempfile::Builder::new().prefix(".restore-").tempdir_in(state_dir)?;
-        let (mut writer, _) = StateWriter::open(temporary.path()).map_err(io::Error::other)?;
+        let journal = state::open_journal::<MasterEvent>(temporary.path());
+        let writer =
+            journal.and_then(|journal| StateWriter::open(temporary.path(), journal.migration));
+        let mut writer = writer.map_err(io::Error::other)?;
+        let mut records = Vec::new();
         loop {
             match items.next()? {
                 (CopyItem::Backup { .. }, _) => {}
                 (CopyItem::End(_), _) => break,
+                (CopyItem::SnapshotRecord, record) => records.push(record),
+                (CopyItem::SnapshotEnd(last), _) => {
+                    let records = std::mem::take(&mut records);
+                    let (events, last) = convert_backup::<MasterEvent>(path, format, records, last)
+                        .map_err(io::Error::other)?;
+                    writer.install_snapshot(events.iter().map(encode).collect(), last)?;
+                }
                 (item, payload) => writer.apply(item, payload, &mut items, &|| {})?,
             }
         }
@@ -202,18 +219,21 @@ fn move_entries(from: &Path, to: &Path) -> io::Result<()> {
     File::open(to)?.sync_all()
 }
 
-fn open(path: &Path) -> Result<ItemReader<BufReader<File>>, BackupError> {
+fn open(path: &Path) -> Result<(ItemReader<BufReader<File>>, Format), BackupError> {
     let mut input = BufReader::new(File::open(path).map_err(file_error(path))?);
-    let mut magic = [0; MAGIC.len()];
-    if input.read_exact(&mut magic).is_err() || magic != *MAGIC {
-        return Err(BackupError::NotABackup(path.to_owned()));
-    }
-    Ok(ItemReader::hashing(input))
+    let mut line = String::new();
+    let read = input.by_ref().take(FIRST_LINE_BYTES_MAX).read_line(&mut line);
+    let number = read.ok().and_then(|_| line.strip_prefix(MAGIC)?.strip_suffix('\n')?.parse().ok());
+    let number = number.ok_or_else(|| BackupError::NotABackup(path.to_owned()))?;
+    Ok((ItemReader::hashing(input), Format::of_number(path, number)?))
 }
 
-fn read_contents(items: &mut ItemReader<impl Read>) -> io::Result<BackupContents> {
+fn read_contents(
+    path: &Path,
+    format: Format,
+    items: &mut ItemReader<impl Read>,
+) -> io::Result<BackupContents> {
     let mut contents = BackupContents::default();
-    let mut state = DurableState::default();
     let mut files = BTreeSet::new();
     let mut records = Vec::new();
     loop {
@@ -236,9 +256,8 @@ fn read_contents(items: &mut ItemReader<impl Read>) -> io::Result<BackupContents
         return Err(malformed("the project name is invalid, or data follows the end marker"));
     }
     // Decode the records only after the checksum has been verified.
-    for record in records {
-        state.apply(&MasterEvent::decode(&record).map_err(io::Error::other)?);
-    }
+    let (events, _) = convert_backup(path, format, records, Lsn(0)).map_err(io::Error::other)?;
+    let state = DurableState::of(&events);
     let missing = state.needed_files().filter(|needed| !files.contains(&needed.digest));
     let mut missing = Vec::from_iter(missing);
     missing.sort_by_key(|needed| needed.digest);
@@ -269,5 +288,6 @@ fn file_error(path: &Path) -> impl FnOnce(io::Error) -> BackupError {
 
 const NAMES_MAX: usize = 20;
 
-/// The first bytes of a backup file, including the format version.
-const MAGIC: &[u8; 16] = b"muster backup 1\n";
+/// The start of the first line of a backup file. The format number follows.
+const MAGIC: &str = "muster backup ";
+const FIRST_LINE_BYTES_MAX: u64 = 32;

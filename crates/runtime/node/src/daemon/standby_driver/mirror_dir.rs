@@ -3,6 +3,9 @@
 use std::path::Path;
 use std::{fs, io};
 
+use muster_master::{DurableState, MasterEvent};
+use muster_migrate::FORMAT_FILE;
+use muster_migrate::journal::OpenedJournal;
 use muster_proto::wire::copies::{CopyItem, MirrorPosition, MirrorStart, Progress};
 use muster_proto::{Digest, Epoch, MasterId};
 use muster_standby::LocalCopy;
@@ -26,8 +29,9 @@ pub(super) struct MirrorDir {
 }
 
 impl MirrorDir {
-    pub fn open(dir: &Path) -> Result<MirrorDir, DaemonError> {
-        let (writer, state) = StateWriter::open(dir)?;
+    pub fn open(dir: &Path, journal: OpenedJournal<MasterEvent>) -> Result<MirrorDir, DaemonError> {
+        let writer = StateWriter::open(dir, journal.migration)?;
+        let state = DurableState::of(&journal.events);
         let journal_identity = (state.epoch > Epoch(0)).then_some((state.master, state.epoch));
         Ok(MirrorDir { writer, role: RoleFile::load(dir)?, journal_identity, is_verified: false })
     }
@@ -194,8 +198,13 @@ impl MirrorDir {
             .keep();
         self.role.begin_snapshot()?;
         self.journal_identity = None;
-        for name in [JOURNAL_DIR, crate::daemon::STORE_DIR, event_log::FILE_NAME, state::OWNER_FILE]
-        {
+        for name in [
+            JOURNAL_DIR,
+            FORMAT_FILE,
+            crate::daemon::STORE_DIR,
+            event_log::FILE_NAME,
+            state::OWNER_FILE,
+        ] {
             match fs::rename(dir.join(name), old_state_dir.join(name)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 result => result?,
@@ -218,7 +227,8 @@ impl MirrorDir {
                 &std::collections::BTreeSet::new(),
             )?;
         }
-        *self = MirrorDir::open(&dir).map_err(io::Error::other)?;
+        let journal = state::open_journal(&dir).map_err(io::Error::other)?;
+        *self = MirrorDir::open(&dir, journal).map_err(io::Error::other)?;
         Ok(())
     }
 }

@@ -36,13 +36,14 @@ pub(in crate::daemon) async fn run_standby(
     let options = context.options;
     let common = &context.options.common;
     let discovery = options.discovery.as_ref().ok_or(DaemonError::NeedsCatalog)?;
-    let mut dir = MirrorDir::open(&common.state_dir)?;
-    dir.set_took_over(options.start == MasterStart::TakeOver)?;
+    let journal = state::open_journal(&common.state_dir)?;
     remove_stale_address(options);
     let credentials = Arc::new(load_identity(options)?);
     // Hold the port, so that it is available for a take-over.
     let mut listener =
         open_acceptor(common, &credentials, &RELATIONS, None)?.map(|acceptor| acceptor.listener);
+    let mut dir = MirrorDir::open(&common.state_dir, journal)?;
+    dir.set_took_over(options.start == MasterStart::TakeOver)?;
     let address = listener.as_ref().map(Listener::local_address);
     let (catalog, own_addresses) = discovery::open(discovery, &credentials, address).await;
     context.mark_ready(report_ready(common, &credentials, listener.as_ref())?, address);

@@ -11,16 +11,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_master::{DurableState, MasterEvent};
+use muster_migrate::journal::Migration;
 use muster_proto::machine::Record;
 use muster_proto::wire::copies::CopyItem;
 use muster_proto::{Digest, Lsn};
 use muster_store::content::CompactionNeed;
+use muster_store::content::SmallFiles;
 use muster_store::{ContentError, ContentStore};
 
 use super::items::{ItemReader, malformed};
 use super::settings;
 use crate::daemon::compacting_journal::CompactingJournal;
-use crate::daemon::{DaemonError, event_log, state};
+use crate::daemon::store_dir::open_store;
+use crate::daemon::{DaemonError, event_log};
 use crate::driver::JournalBackend;
 
 /// Writes to a locked state directory. At any moment, the directory holds either a complete state
@@ -40,23 +43,19 @@ pub(super) struct StateWriter {
 }
 
 impl StateWriter {
-    /// Opens a state directory, and also returns the state in its journal.
-    pub fn open(dir: &Path) -> Result<(StateWriter, DurableState), DaemonError> {
-        let opened = state::open_journal::<MasterEvent>(dir)?;
-        let writer = StateWriter {
+    /// Opens the store of a state directory, and finishes the directory's migration.
+    pub fn open(dir: &Path, migration: Migration) -> Result<StateWriter, DaemonError> {
+        let (store, _) = open_store(dir, muster_store::Durability::Synced, SmallFiles::InSegments)?;
+        let journal = migration.finish()?;
+        Ok(StateWriter {
             dir: dir.to_owned(),
-            store: crate::daemon::store_dir::open_journaled_store(
-                dir,
-                muster_store::Durability::Synced,
-            )?
-            .0,
+            store,
             unsynced_files: BTreeSet::new(),
-            last_record: opened.journal.durable(),
-            journal: CompactingJournal::new(opened.journal, Some(dir.join(event_log::FILE_NAME))),
+            last_record: journal.durable(),
+            journal: CompactingJournal::new(journal, Some(dir.join(event_log::FILE_NAME))),
             snapshot: Vec::new(),
             new_log: None,
-        };
-        Ok((writer, DurableState::of(&opened.events)))
+        })
     }
 
     /// Discards any incomplete snapshot or event log from an earlier connection.
@@ -102,7 +101,10 @@ impl StateWriter {
                 self.snapshot.push(payload);
                 Ok(())
             }
-            CopyItem::SnapshotEnd(last) => self.install_snapshot(last),
+            CopyItem::SnapshotEnd(last) => {
+                let records = std::mem::take(&mut self.snapshot);
+                self.install_snapshot(records, last)
+            }
             CopyItem::Record(lsn) if lsn.0 == self.last_record.0 + 1 => {
                 self.unsynced_files.extend(decode_record(&payload)?.files());
                 self.journal.append(&payload);
@@ -150,12 +152,12 @@ impl StateWriter {
 
     /// Replaces the journal with the received snapshot. The old event log is emptied first, because
     /// it does not match the new journal.
-    fn install_snapshot(&mut self, last: Lsn) -> io::Result<()> {
+    pub fn install_snapshot(&mut self, records: Vec<Vec<u8>>, last: Lsn) -> io::Result<()> {
         let stored: io::Result<BTreeSet<Digest>> =
             self.store.list().map(|object| Ok(object?.digest)).collect();
         self.store.make_durable(&stored?)?;
         File::create(self.dir.join(event_log::FILE_NAME))?.sync_all()?;
-        let replaced = self.journal.replace(std::mem::take(&mut self.snapshot), last);
+        let replaced = self.journal.replace(records, last);
         self.last_record = self.journal.durable();
         replaced.map_err(io::Error::other)?;
         self.replace_log()

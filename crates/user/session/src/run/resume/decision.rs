@@ -31,10 +31,7 @@ pub(super) fn decide(
     let identities = resume.planned_identities.values().copied().collect();
     let mut decision = Decision {
         comparison: Comparison::new(plan, earlier, identities),
-        adoption: Adoption {
-            outdated: resume.legacy_tasks.unmatched.clone(),
-            ..Adoption::default()
-        },
+        adoption: Adoption { outdated: resume.unrecorded.unmatched.clone(), ..Adoption::default() },
         options_digest: plan.ensemble.options_digest(),
         joined_run: None,
         kept_counts: KeptCounts::new(),
@@ -52,7 +49,7 @@ pub(super) fn decide(
         decision.mark_leftovers_outdated();
         let known_positions = (resume.planned_identities.keys())
             .chain(logged.ends.keys())
-            .chain(resume.legacy_tasks.matched.keys());
+            .chain(resume.unrecorded.matched.keys());
         let known_positions = BTreeSet::from_iter(known_positions.copied());
         known_positions.into_iter().filter(|position| decision.is_kept(*position, logged)).collect()
     };
@@ -113,7 +110,7 @@ impl<'a> Decision<'a> {
                 return false;
             }
         } else if let Some(&task) = resume
-            .legacy_tasks
+            .unrecorded
             .matched
             .get(&position)
             .filter(|_| history.is_none_or(|history| history.end.is_none()))
@@ -214,7 +211,7 @@ impl<'a> Decision<'a> {
         let row = self.row_at(position)?;
         let (task, last) = pending_try(row)?;
         let submitted = self.earlier.tasks[&row.identity].last.as_ref()?;
-        (!self.resume.legacy_tasks.unmatched.contains(task))
+        (!self.resume.unrecorded.unmatched.contains(task))
             .then(|| self.adopt(position, task, last, submitted))
     }
 
@@ -342,7 +339,7 @@ impl<'a> Decision<'a> {
     /// Determines a task's state from the records and the job log. Also returns its edited outputs.
     ///
     /// An explicitly given job log decides which tasks have finished. Otherwise the log is used
-    /// only for tasks without a record, which an earlier release ran.
+    /// only for tasks without a record.
     fn determine_state(
         &mut self,
         position: u64,

@@ -1,7 +1,7 @@
-//! Finds keyed tasks in the form in which masters of wire version 9 stored them.
+//! Finds keyed tasks in the form in which release 0.3 stored them.
 //!
 //! An application can give a task a key, so that after a restart it finds the earlier task instead
-//! of running it again. A version 9 master could not look up keys, so the client did it.
+//! of running it again. A master of that release could not look up keys, so the client did it.
 //!
 //! The client put all keyed tasks of one user and category into one submit, for which the master
 //! stores a row number and a 64-bit digest per task. The high bits of the digest are a hash of the
@@ -11,27 +11,18 @@
 //! Tasks that were stored in this form can be resumed after an upgrade.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
-use muster_plan::task_options::identity_of;
-use muster_proto::submit::SubmitKey;
-use muster_proto::task::Template;
-use muster_proto::task_set::{TaskSet, tasks_of};
-use muster_proto::wire::KnownState;
+use muster_proto::submit::{RowRange, SubmitKey};
+use muster_proto::task::{TaskBody, Template};
+use muster_proto::task_set::tasks_of;
+use muster_proto::wire::{KnownState, StateRange};
 use muster_proto::{TaskId, tagged};
-use muster_study::digest::hash_prefix;
 
-use super::PendingTask;
-use crate::{Client, ClientError};
+use crate::hash_prefix;
 
-/// Cache of the master's keyed submits that this queue has used.
-#[derive(Debug, Default)]
-pub(super) struct LegacyKeys {
-    submits: BTreeMap<SubmitKey, KeyedSubmit>,
-}
-
-#[derive(Debug, Default)]
-struct KeyedSubmit {
+/// The keyed tasks in one submit.
+#[derive(Debug)]
+pub struct KeyedSubmit {
     /// The earlier tasks whose results have not been collected. Maps the hash of a task's key to
     /// the task's full digest, id and state.
     earlier: BTreeMap<u64, (u64, TaskId, KnownState)>,
@@ -39,7 +30,7 @@ struct KeyedSubmit {
 
 /// How a keyed task relates to an earlier task with the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum EarlierTask {
+pub enum EarlierTask {
     /// No earlier task has the key.
     None,
     /// The application continues with the earlier task instead of submitting a new task.
@@ -49,52 +40,41 @@ pub(super) enum EarlierTask {
     Replaced(TaskId),
 }
 
-impl LegacyKeys {
-    /// Finds and removes the earlier task with the same key as `task`. The dependencies of `task`
-    /// must already be resolved to the master's ids.
-    pub async fn take_earlier(
+impl KeyedSubmit {
+    /// Finds and removes the earlier task with this key. `identity` is the part of `template` that
+    /// identifies a task. The dependencies in `body` must already be resolved to the master's ids.
+    pub fn take(
         &mut self,
-        client: &Client,
-        task: &PendingTask,
-    ) -> Result<EarlierTask, ClientError> {
-        let Some(digest) = digest_of(task) else {
-            return Ok(EarlierTask::None);
-        };
-        let submit = match self.submits.entry(submit_key(&task.template)) {
-            Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(new) => {
-                let submit = KeyedSubmit::read(client, *new.key()).await?;
-                new.insert(submit)
-            }
-        };
-        let Some((earlier_digest, id, state)) = submit.earlier.remove(&(digest >> OPTION_BITS))
+        key: &str,
+        template: &Template,
+        identity: Template,
+        body: &TaskBody,
+    ) -> EarlierTask {
+        let digest = digest_of(key, template, identity, body);
+        let Some((earlier_digest, id, state)) = self.earlier.remove(&(digest >> OPTION_BITS))
         else {
-            return Ok(EarlierTask::None);
+            return EarlierTask::None;
         };
         // Ids increase with each submission. If the earlier task has id 5 and its predecessor now
         // has id 8, the predecessor was submitted again after task 5, so task 5 is stale.
-        let is_current = task.body.dependencies.iter().all(|dependency| dependency.last < id);
+        let is_current = body.dependencies.iter().all(|dependency| dependency.last < id);
         let is_usable = [KnownState::Open, KnownState::Done].contains(&state);
-        Ok(if is_current && is_usable && earlier_digest == digest {
+        if is_current && is_usable && earlier_digest == digest {
             EarlierTask::Continued(id)
         } else {
             EarlierTask::Replaced(id)
-        })
+        }
     }
-}
 
-impl KeyedSubmit {
-    async fn read(client: &Client, key: SubmitKey) -> Result<KeyedSubmit, ClientError> {
-        // Each `run` is a range of consecutive task ids with consecutive rows.
-        let runs = client.submit_by_key(key).await?.map(|record| record.runs).unwrap_or_default();
-        let tasks: TaskSet = runs.iter().map(|run| run.range()).collect();
-        let states = client.task_states(&tasks).await?;
+    /// Indexes a submit. Each of its `runs` is a range of consecutive task ids with consecutive
+    /// rows, and `states` has the states of these tasks.
+    pub fn new(runs: &[RowRange], states: &[StateRange]) -> KeyedSubmit {
         // Look digests up by row, because a task resubmitted by `muster retry` keeps its row but
         // has no digest.
         let digests = runs.iter().filter(|run| run.digest != 0).map(|run| (run.row, run.digest));
         let digests: BTreeMap<u64, u64> = digests.collect();
         let mut earlier = BTreeMap::new();
-        for run in &runs {
+        for run in runs {
             for (task, row) in tasks_of(run.range()).zip(run.row..) {
                 // `states` is sorted by `(first, last)` id range. Find the range of `task`.
                 let task_state = states.get(states.partition_point(|state| state.range.1 < task));
@@ -112,17 +92,17 @@ impl KeyedSubmit {
                 }
             }
         }
-        Ok(KeyedSubmit { earlier })
+        KeyedSubmit { earlier }
     }
 }
 
 /// Returns the id of the submit that holds a template's keyed tasks. Concurrency and rate limits
 /// apply per submit, so a template with such a limit gets a separate submit for each set of
 /// options.
-fn submit_key(template: &Template) -> SubmitKey {
+pub fn submit_key(template: &Template, identity: &Template) -> SubmitKey {
     let mut bytes = format!("keyed tasks of {}", template.category).into_bytes();
     if template.running_max.is_some() || template.start_interval.is_some() {
-        tagged::append(&identity_of(template), &mut bytes);
+        tagged::append(identity, &mut bytes);
     }
     SubmitKey(hash_prefix(&bytes))
 }
@@ -132,27 +112,25 @@ fn submit_key(template: &Template) -> SubmitKey {
 ///
 /// Inputs are left out, because the digest must stay the same when the application runs again. An
 /// input that first came from a predecessor may be a local file by then.
-fn digest_of(task: &PendingTask) -> Option<u64> {
-    let key = task.key.as_ref()?;
-    let body = &task.body;
+fn digest_of(key: &str, template: &Template, identity: Template, body: &TaskBody) -> u64 {
     let options = Template {
         inputs: Vec::new(),
         // Ignore the `in_place` settings, because they name a marker directory that each process
         // creates for itself. Only `is_in_place` is hashed.
         in_place: None,
         software: None,
-        ..identity_of(&task.template)
+        ..identity
     };
-    let software = body.software.as_ref().or(task.template.software.as_ref());
+    let software = body.software.as_ref().or(template.software.as_ref());
     let software = software.map(|software| software.file.digest);
-    let is_in_place = task.template.in_place.is_some();
+    let is_in_place = template.in_place.is_some();
     let mut bytes = Vec::new();
     tagged::append(&(key, options, is_in_place), &mut bytes);
     tagged::append(&(&body.argv, &body.outputs, software), &mut bytes);
     let hash = |bytes: &[u8]| u64::from_le_bytes(hash_prefix(bytes));
     let digest = hash(key.as_bytes()) << OPTION_BITS | hash(&bytes) >> (u64::BITS - OPTION_BITS);
     // Avoid zero, which means "no digest".
-    Some(digest.max(1))
+    digest.max(1)
 }
 
 /// Number of low digest bits that hash the options. A collision in the remaining key bits only

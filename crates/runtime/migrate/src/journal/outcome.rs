@@ -7,14 +7,14 @@
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
-use super::outputs::{self, OutputEntry};
-use crate::outcome::{self as model, CapturedStream, Failure, ResourceUsage};
-use crate::tagged::{self, DecodeError};
-use crate::{AttemptNo, Span, TaskId};
+use muster_proto::outcome::output_list::{self, OutputEntry};
+use muster_proto::outcome::{self as model, CapturedStream, Failure, ResourceUsage};
+use muster_proto::tagged::{self, DecodeError};
+use muster_proto::{AttemptNo, Span, TaskId};
 
-/// The last legacy schema for payloads that contain results.
+/// The last untagged schema for payloads that contain results.
 pub const RESULT_SCHEMA: u8 = 7;
 
 /// The earlier form of [`model::RunResult`].
@@ -39,20 +39,6 @@ struct ExtraMeasurements {
     written_bytes: u64,
     disk_bytes: u64,
     processor_level: u8,
-}
-
-/// The measurements included in journal exports.
-#[derive(Debug, Serialize)]
-pub(crate) struct Measured {
-    wall: Span,
-    cpu: Span,
-    rss_bytes_max: u64,
-}
-
-impl From<&ResourceUsage> for Measured {
-    fn from(&ResourceUsage { wall, cpu, rss_bytes_max, .. }: &ResourceUsage) -> Measured {
-        Measured { wall, cpu, rss_bytes_max }
-    }
 }
 
 /// The earlier form of [`model::Outcome`].
@@ -103,10 +89,8 @@ impl Outcome {
 
 impl From<RunResult> for Arc<model::RunResult> {
     fn from(old: RunResult) -> Arc<model::RunResult> {
-        let list = outputs::split(old.outputs);
+        let list = output_list::split(old.outputs);
         Arc::new(model::RunResult {
-            result: old.result,
-            worker: old.worker,
             measured: ResourceUsage {
                 wall: old.wall,
                 cpu: old.cpu,
@@ -115,8 +99,7 @@ impl From<RunResult> for Arc<model::RunResult> {
                 written_bytes: old.more.written_bytes,
                 disk_bytes: old.more.disk_bytes,
                 processor_level: old.more.processor_level,
-                ended_ms: 0,
-                cores_milli: 0,
+                ..ResourceUsage::default()
             },
             stdout: old.stdout,
             stderr: old.stderr,
@@ -124,17 +107,8 @@ impl From<RunResult> for Arc<model::RunResult> {
             dropped_files: list.dropped_files,
             lower_limits: list.lower_limits,
             list_layout: list.list_layout,
-            interruption: None,
-            site: None,
-            basis: crate::task::Basis::default(),
-            ran_in_bash: false,
-            killed_processes: crate::task::ThinVec::new(),
-            moves: 0,
-            kind_works_here: false,
-            failed_in_user_namespace: false,
-            has_lost_output: false,
-            output_modes: crate::outcome::OutputModes::Unmasked,
-            stored_at: Default::default(),
+            output_modes: model::OutputModes::Unmasked,
+            ..model::RunResult::without_run(old.worker, old.result)
         })
     }
 }

@@ -54,7 +54,7 @@ pub enum EntryKind {
     /// A file at its site, with attributes.
     AttributedAtSite(FileAttributes),
     /// An output that was written straight to a directory (the task's `direct_dir`) instead of a
-    /// store. The number identifies the file in that directory. Since wire version 10.
+    /// store. The number identifies the file in that directory.
     Direct(FileAttributes, u64),
 }
 
@@ -63,8 +63,7 @@ pub enum EntryKind {
 /// of the limits. For example, the list `[limit, returned, dropped]` has the layout `[2, 0]`.
 ///
 /// An empty layout means the default order: returned files, dropped files, limits, with zeros in
-/// all unused fields. This release always writes that order. Earlier workers mix dropped special
-/// files, such as sockets, in with the returned files.
+/// all unused fields. Workers write that order, but a stored result may have another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListLayout(ThinVec<EntrySlot>);
 
@@ -188,7 +187,7 @@ impl Serialize for JoinedList<'_> {
 }
 
 impl EntrySlot {
-    /// Returns the slot that this release writes at `index`.
+    /// Returns the slot that the default order has at `index`.
     fn default_at(index: usize) -> Self {
         Self { index, digest: Digest([0; 32]), executable: false }
     }
@@ -272,7 +271,7 @@ impl<'de> Deserialize<'de> for ReturnedFile {
     }
 }
 
-/// Returns the name under which a limit is listed. Earlier releases show it to the user.
+/// Returns the name under which a limit is listed.
 pub(crate) fn limit_name(limit: &ProcessLimit) -> &str {
     match limit {
         ProcessLimit::CpuSeconds => "seconds of CPU time",
