@@ -18,9 +18,6 @@ jobs:
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
-        with:
-          # The compatibility check builds the previous release.
-          fetch-depth: 0
       - name: Prepare Debian
         run: |
           apt-get update
@@ -34,8 +31,6 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
       - run: .ci/run cargo xtask rust-tests --optimised --workspace --test soak
-        if: ${{ !cancelled() }}
-      - run: cargo xtask compat 145ab5c7
         if: ${{ !cancelled() }}
 
   advisories:

@@ -1,4 +1,4 @@
-//! Tests of crashes, partitions, failover and backups.
+//! Tests of crashes, partitions, failover, backups and stored states.
 
 pub mod backups;
 pub mod crashes;
@@ -8,3 +8,4 @@ pub mod partition;
 pub mod reserves;
 pub mod restores;
 pub mod standby;
+pub mod stored_states;

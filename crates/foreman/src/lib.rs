@@ -143,7 +143,7 @@ pub struct Foreman {
 
     queries: UserQueries,
     ledger: Option<Box<muster_bookkeeping::Ledger>>,
-    /// Usage imported from the logs of earlier releases. The first tick journals it.
+    /// Usage imported from the task log. The first tick journals it.
     imported_usage: Vec<muster_proto::usage::UsageRow>,
     budget_timer: budgets::BudgetTimer,
     budget_sums: budgets::BudgetSums,

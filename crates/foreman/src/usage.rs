@@ -30,8 +30,8 @@ impl Foreman {
         // The imported usage, by account and hour.
         let mut sums: BTreeMap<(UsageAccount, u64), Usage> = BTreeMap::new();
         if self.spool().usage.rows().next().is_none() {
-            // Import only the log entries that earlier releases wrote. They can be recognised
-            // because they have neither the `master` nor the `paid` field.
+            // Import only the log entries that no ledger has counted. They have
+            // neither the `master` nor the `paid` field.
             for mut entry in log.filter(|entry| entry.master.is_none() && entry.paid.is_none()) {
                 entry.site = self.site_name().to_owned();
                 let sum =

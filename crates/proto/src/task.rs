@@ -37,8 +37,8 @@ use crate::ids::TaskId;
 use crate::path::RelPath;
 use crate::resources::Resources;
 use crate::submit::{OutputDir, SubmitKey};
-use crate::time::Span;
 use crate::tagged_fields;
+use crate::time::Span;
 
 /// The settings that many tasks share. A template is sent once over each link, and tasks refer to
 /// it by id.

@@ -1,5 +1,5 @@
-//! `cargo xtask compat REVISION`: builds an earlier release from git history, and checks that the
-//! working tree is compatible with it. `tests/compat/README.md` lists the checks.
+//! `cargo xtask compat REVISION NAME`: builds a revision from git history, and archives the state
+//! that it writes. `tests/compat/README.md` describes the archives.
 
 use std::fs;
 use std::path::Path;
@@ -9,10 +9,9 @@ use anyhow::{Context as _, Result, ensure};
 
 use crate::cargo;
 use crate::steps::{EarlyEnd, StepRunner};
-use crate::test_build::Profile;
 
-/// Builds both versions, and runs the checks.
-pub fn run(revision: &str) -> Result<ExitCode> {
+/// Builds the revision, and writes `tests/compat/states/NAME.tar.gz`.
+pub fn run(revision: &str, name: &str) -> Result<ExitCode> {
     let rev_parse = git(&["rev-parse", "--verify", "--quiet", &format!("{revision}^{{commit}}")])
         .output()
         .context("git cannot be started")?;
@@ -24,26 +23,30 @@ pub fn run(revision: &str) -> Result<ExitCode> {
     let sources = cargo::target()?.join("compat").join(&commit);
     fs::create_dir_all(&sources)?;
     let mut steps = StepRunner::default();
-    let result = run_steps(&mut steps, &commit, &sources);
+    let result = run_steps(&mut steps, &commit, &sources, name);
     steps.print_times();
     steps.finish(result)
 }
 
-fn run_steps(steps: &mut StepRunner, commit: &str, sources: &Path) -> Result<(), EarlyEnd> {
+fn run_steps(
+    steps: &mut StepRunner,
+    commit: &str,
+    sources: &Path,
+    name: &str,
+) -> Result<(), EarlyEnd> {
     let archive = sources.with_extension("tar");
     steps.run("export", git(&["archive", commit, "--output"]).arg(&archive))?;
     steps.run("unpack", Command::new("tar").arg("-xf").arg(&archive).current_dir(sources))?;
     let mut old_build =
-        cargo::command(&["build", "--locked", "--package=muster", "--target-dir=target"]);
+        cargo::command(&["build", "--locked", "--package=muster", "--target-dir=../target"]);
     old_build.args(QUICK_BUILD.map(|setting| format!("--config=profile.dev.{setting}")));
     steps.run("build the release", old_build.current_dir(sources))?;
-    steps.run("build the working tree", &mut cargo::command(&["build"]))?;
-    let mut check = Command::new("python3");
-    check
-        .arg(cargo::root().join("tests/compat/check.py"))
-        .arg(sources.join("target/debug/muster"))
-        .arg(Profile::Dev.artifacts()?.muster);
-    steps.run("check", &mut check)
+    let mut make_state = Command::new("python3");
+    make_state
+        .arg(cargo::root().join("tests/compat/make_state.py"))
+        .arg(sources.with_file_name("target/debug/muster"))
+        .arg(cargo::root().join(format!("tests/compat/states/{name}.tar.gz")));
+    steps.run("make the state", &mut make_state)
 }
 
 fn git(arguments: &[&str]) -> Command {
@@ -52,7 +55,7 @@ fn git(arguments: &[&str]) -> Command {
     command
 }
 
-/// Profile overrides for a fast build. Earlier releases optimise their development builds, which
-/// takes several times as long.
+/// Profile overrides for a fast build. A revision may optimise its development builds, which takes
+/// several times as long.
 const QUICK_BUILD: [&str; 4] =
     ["opt-level=0", "package.'*'.opt-level=0", "debug=false", "incremental=false"];

@@ -33,7 +33,7 @@ usage: cargo xtask test            the quick tests, unoptimised
        cargo xtask rust-tests [--optimised] ARGUMENT...   such as `-p muster-tests --test slow disk_full`
        cargo xtask pytest [--optimised] ARGUMENT...       such as `crates/capi/tests -k lua`
        cargo xtask integrations [PYTEST_OPTION...]   Snakemake, Toil, Parsl and others on Muster
-       cargo xtask compat REVISION   opens the state of an earlier release, and runs a federation with it
+       cargo xtask compat REVISION NAME   archives the state that a revision writes, for the tests
        cargo xtask guest           cgroup v2 and `muster service` under systemd, in an emulated Debian
        cargo xtask release [PROCESSOR...]   tested archives, wheels and checksums in target/dist
        cargo xtask fuzz [TARGET...] [--seconds N]
@@ -58,7 +58,7 @@ fn main() -> ExitCode {
         ["pytest", selection @ ..] if !selection.is_empty() => suite::run_pytest(selection),
         [runner::SUBCOMMAND, program, arguments @ ..] => runner::run_test(program, arguments),
         ["integrations", options @ ..] => suite::run_integrations(options),
-        ["compat", revision] => compat::run(revision),
+        ["compat", revision, name] => compat::run(revision, name),
         ["guest"] => guest::run("guest"),
         ["soak", "nfs"] => guest::run("nfs"),
         ["soak", "year"] => soak::run_test(&soak::YEAR),

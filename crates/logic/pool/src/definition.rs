@@ -88,8 +88,7 @@ pub struct Definition {
     pub no_memory: bool,
     /// A shell command to run before the worker starts.
     pub prolog: Option<String>,
-    /// Whether a failed prolog ends the job. False for pools created by older releases (wire
-    /// version 8), which only warn.
+    /// Whether a failed prolog ends the job. Otherwise the job only warns.
     #[serde(default)]
     pub checks_prolog: bool,
     /// A shell command to run after the worker exits.
@@ -232,7 +231,7 @@ impl Definition {
         self.idle_ms.saturating_mul(3).max(PARENT_TIMEOUT_MIN_MS)
     }
 
-    /// Returns whether the user set the idle timeout. Older releases did not store
+    /// Returns whether the user set the idle timeout. A stored definition may lack
     /// `has_idle_timeout`, so a non-default `idle_ms` counts too.
     pub fn has_own_idle_timeout(&self) -> bool {
         self.has_idle_timeout || self.idle_ms != self.system.default_idle_ms()

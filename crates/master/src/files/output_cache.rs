@@ -62,7 +62,7 @@ impl OutputCache {
 
 impl CacheEviction {
     /// Restarts the expiry timers at startup. Outputs that are missing from the store expire
-    /// immediately; an older release without this cache may have deleted them.
+    /// immediately.
     pub fn of(
         now: Time,
         state: &DurableState,

@@ -11,7 +11,7 @@ pub struct CoreTimes(BTreeMap<String, Span>);
 
 impl CoreTimes {
     /// Adds a finished task that ran for `wall` on `cores_milli` thousandths of a core. A
-    /// `cores_milli` of 0 counts as one core, because earlier releases did not log cores.
+    /// `cores_milli` of 0 counts as one core, because a log may lack the cores.
     pub fn add(&mut self, submitter: Option<&str>, cores_milli: u32, wall: Span) {
         let cores_milli = if cores_milli == 0 { 1_000 } else { cores_milli };
         let time = u128::from(wall.0) * u128::from(cores_milli) / 1_000;

@@ -15,7 +15,7 @@ use crate::usage::Usage;
 pub struct SiteTask {
     /// When the attempt ended, in milliseconds since 1970.
     pub ended_ms: u64,
-    /// The site; empty in logs of earlier releases.
+    /// The site; empty if the line lacks it.
     #[serde(default)]
     pub site: String,
     /// The name of the person who submitted the task, or the text `owner` for the project's owner.
@@ -47,8 +47,8 @@ pub struct SiteTask {
     /// Whether a user cancelled the task. A cancellation is not counted as a failure.
     #[serde(skip_serializing_if = "is_default")]
     pub is_cancelled: bool,
-    /// The project's master, or `None` if an earlier release wrote the line. The site imports such
-    /// old lines once into its usage ledger.
+    /// The project's master, or `None` if no ledger has counted the task. The site imports such
+    /// lines once into its usage ledger.
     #[serde(skip_serializing_if = "is_default")]
     pub master: Option<MasterId>,
     /// The batch job time that the site has paid for since the previous line of this kind. `None`

@@ -21,7 +21,7 @@ pub struct ReturnedFile {
     /// Where the contents are stored.
     pub location: OutputLocation,
     pub packing: Packing,
-    /// Permissions and modification time. Workers of the first release report none.
+    /// Permissions and modification time, if known.
     pub attributes: Option<FileAttributes>,
     /// Whether this is an input, or an archive of inputs, that the task did not modify. For
     /// example, the input `data/a.txt` is listed as an output if the task returns the directory
@@ -46,8 +46,7 @@ pub enum Packing {
 /// What the modes of a result's files say about the task.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OutputModes {
-    /// The result was stored by release 0.7.0 or earlier, which recorded the mode of a new file as
-    /// 666 or 777, without the umask.
+    /// The mode of a new file is 666 or 777, without the umask.
     #[default]
     Unmasked,
     /// The modes are those of the sandbox, and no input has changed its mode.
@@ -81,8 +80,7 @@ pub struct DroppedFile {
 /// The reason why a file is not returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DropReason {
-    /// The user did not name the file as an output. Only stored results of earlier releases list
-    /// such files.
+    /// The user did not name the file as an output. Only a stored result can list such a file.
     Unnamed,
     /// The file is a socket, a pipe, a device, or a symbolic link that is not followed.
     Special,

@@ -172,7 +172,7 @@ class Task(_files.Maker):
     :param inputs: An alias of ``input``. Likewise, ``outputs`` is an alias of ``output``.
     """
 
-    #: The default for tasks pickled by an earlier release.
+    #: The default for a pickled task that lacks these attributes.
     shell: str | None = None
     sandbox = False
     exclude_input: tuple[Any, ...] = ()
@@ -402,7 +402,7 @@ class Result:
         """The files written by ``output_to``, keyed by their names in the sandbox. Each entry has a
         ``place``, a size in ``bytes`` and a BLAKE3 ``digest``.
         """
-        # Results pickled by an earlier release lack this field.
+        # A pickled result may lack this field.
         files = getattr(self._outcome, "stored", ())
         return {name: {"place": place, "bytes": size, "digest": digest} for name, place, size, digest in files}
 
@@ -537,7 +537,7 @@ class Result:
         self.task, self.id, self._outcome, self.outputs, self.staying = state
         outcome = state[2]
         if not hasattr(outcome, "error"):
-            # Results pickled by an earlier release hold a detail instead of the full message.
+            # A pickled result may hold a detail instead of the full message.
             words = ("ended with status", outcome.kind, outcome.code, outcome.detail)
             outcome.error = None if self.ok else " ".join(str(word) for word in words if word)
 

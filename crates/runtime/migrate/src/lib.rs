@@ -23,7 +23,7 @@
 //! - [`settings`]: the command lines of services, and the files of pools.
 //! - [`run_record`], [`named_files`] and [`killed_run`]: what commands remember about their runs.
 //! - [`keyed_submit`]: task keys that a master stores as digests in a submit.
-//! - [`makeflow_log`]: the log of a workflow.
+//! - [`logs`]: job logs, and the logs of workflows.
 //!
 //! # Changing a stored format
 //!
@@ -42,7 +42,7 @@ mod format;
 pub mod journal;
 pub mod keyed_submit;
 pub mod killed_run;
-pub mod makeflow_log;
+pub mod logs;
 pub mod named_files;
 mod redo_log;
 pub mod run_record;

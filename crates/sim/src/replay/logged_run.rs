@@ -177,7 +177,7 @@ impl LoggedRun {
             ),
             (
                 tasks().filter(|task| task.has_only_file_totals()).count() as u64,
-                "Tasks of an earlier release, which share the smallest input of their category and have no dependencies",
+                "Tasks without logged files, which share the smallest input of their category and have no dependencies",
             ),
             (
                 tasks().filter(|task| task.record.cores_milli % 1_000 > 0).count() as u64,
@@ -249,7 +249,7 @@ impl LoggedRun {
             let submitted_ms = self.submitted_ms(record.task).unwrap_or(0);
             let (mut names, is_reaction) =
                 self.dependencies_and_files(task, submitted_ms, &steps, &mut writers);
-            // Earlier releases logged only total sizes, so invent files that add up to them. If the
+            // If a log has only total sizes, invent files that add up to them. If the
             // tasks of a category read 100, 120 and 130 MB, they share one file of 100 MB, and the
             // extra 20 and 30 MB become private files.
             if task.has_only_file_totals() {

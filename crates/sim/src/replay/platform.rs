@@ -1,8 +1,8 @@
 //! Converts the sites and workers of a real run to the TOML tables of a simulator scenario.
 //!
 //! A master logs the shape (cores, memory and GPUs) of the workers behind each connection. Workers
-//! with the same site and shape become one pool. Releases up to 0.5 logged only a number of slots,
-//! which are taken to be cores. For their logs, the shapes are estimated from the tasks.
+//! with the same site and shape become one pool. If a log has only numbers of slots, they are taken to
+//! be cores, and the shapes are estimated from the tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

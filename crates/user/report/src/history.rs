@@ -56,7 +56,7 @@ pub struct History {
     pub core_s: f64,
     /// Task counts over time.
     pub buckets: Buckets,
-    /// Periodic samples of the task counts. Event logs from older releases have none.
+    /// Periodic samples of the task counts. An event log may have none.
     pub load: LoadHistory,
     /// The available slots over time.
     pub slots: Slots,
@@ -189,7 +189,7 @@ impl History {
     pub fn add_ended(&mut self, record: &TaskRecord) {
         self.attempts += u64::from(record.attempts);
         let wall_s = record.wall.as_secs_f64();
-        // Event logs of earlier releases do not record cores, so assume one.
+        // Assume one core if the event log has no number.
         let cores_milli = match record.cores_milli {
             0 => 1_000,
             known => known,

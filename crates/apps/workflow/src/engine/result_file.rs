@@ -75,8 +75,8 @@ impl ResultWriter {
             stat.and_then(|metadata| metadata.modified().ok())
                 .is_some_and(|modified| last_written < modified && modified <= now)
         };
-        // Compare recorded fingerprints where possible. Results from an earlier release or another
-        // computer have none, so fall back to modification times.
+        // Compare recorded fingerprints where possible. Results from another computer have none,
+        // so fall back to modification times.
         let has_changed = |input| {
             fingerprints
                 .as_ref()

@@ -213,10 +213,9 @@ pub fn run_start_line(decimals: Decimals) -> &'static str {
 /// the format of its first run.
 pub fn decimals(text: &str) -> Decimals {
     let recorded_format = text.lines().find_map(|line| line.strip_prefix("# MUSTER "));
-    if recorded_format.map_or_else(
-        || muster_migrate::makeflow_log::has_json_decimals(text),
-        |field| field == "json",
-    ) {
+    if recorded_format
+        .map_or_else(|| muster_migrate::logs::has_json_decimals(text), |field| field == "json")
+    {
         Decimals::AsJson
     } else {
         Decimals::AsMakeflow

@@ -102,7 +102,7 @@ impl Definition {
         Ok(())
     }
 
-    /// Returns the job name in the submit options. Jobs submitted by older releases are listed
+    /// Returns the job name in the submit options. A job of the pool may be listed
     /// under this name instead of the pool's.
     pub(crate) fn given_job_name(&self) -> Option<&str> {
         let names = self.system.name_options();

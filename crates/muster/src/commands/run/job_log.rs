@@ -2,8 +2,8 @@
 //! resume reads it to skip finished tasks.
 //!
 //! Without `--joblog`, no log is written, but a default path is still computed from the directory
-//! and the command. The path serves as a key that identifies repeated runs of the command. It is
-//! also read, because an earlier release may have left a log there.
+//! and the command. The path serves as a key that identifies repeated runs of the command. A log
+//! at that path is also read.
 
 use std::collections::{BTreeMap, HashMap};
 use std::env;
@@ -189,7 +189,7 @@ struct JobLogLine {
 }
 
 /// Parses a line. Returns `None` for the header, for a line truncated by a killed run, and for a
-/// cancelled task logged by an earlier release.
+/// cancelled task.
 fn parse_line(line: &str, is_last: bool) -> Result<Option<JobLogLine>, ()> {
     let fields: Vec<&str> = line.splitn(9, '\t').map(str::trim).collect();
     // A complete line has nine columns. A shorter line counts as truncated if it is the last line
@@ -204,8 +204,7 @@ fn parse_line(line: &str, is_last: bool) -> Result<Option<JobLogLine>, ()> {
     else {
         return is_header_or_truncated.then_some(None).ok_or(());
     };
-    // This is how an earlier release logged a cancelled task.
-    if (host, seconds, code, signal) == (":", "0.000", -1, 15) {
+    if (host, seconds, code, signal) == muster_migrate::logs::CANCELLED_JOB {
         return Ok(None);
     }
     // Undo the CSV quoting that a spreadsheet program may have added.
@@ -239,8 +238,8 @@ struct LoggedOutcome {
 /// `::: x` becomes `::: w x`. The ensemble is then searched for the logged command.
 fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BTreeMap<u64, bool>> {
     let mut outcomes: BTreeMap<u64, LoggedOutcome> = BTreeMap::new();
-    // Accept two spellings of each command, because earlier releases logged the file names used in
-    // the sandbox.
+    // Accept two spellings of each command, because a log may have the file names used in the
+    // sandbox.
     let command_spellings = |position| {
         [ensemble.given_command_of(position), ensemble.command_of(position)]
             .map(|command| quote_command(&command))

@@ -90,7 +90,7 @@ fn made_inputs(body: Option<&model::TaskBody>, files: Vec<InputFile>) -> Vec<Mad
         name: file.name.clone(),
         files: vec![file],
         pack: None,
-        overlay: None,
+        merge: None,
     };
     files.into_iter().map(made_input).collect()
 }

@@ -1,6 +1,6 @@
 //! Stored command lines, pools and workflow logs.
 
-use muster_migrate::makeflow_log::has_json_decimals;
+use muster_migrate::logs::has_json_decimals;
 use muster_migrate::settings::{convert_command, convert_pool_state};
 use muster_pool::Pool;
 

@@ -157,7 +157,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
     let common = &options.common;
     state::create_dir(&common.state_dir)?;
     let clock = Clock::start();
-    let spool = state::open_journal::<SpoolEvent>(&common.state_dir)?;
+    let spool = state::open_journal(&common.state_dir)?;
     let credentials = load_identity(options)?;
     credentials.redeem_tokens_of(crate::pools::pools_of(&common.state_dir));
     let (store, files) = open_store(options, &spool.events)?;

@@ -5,7 +5,6 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use super::error::JournalError;
 use super::format::{
     FILE_HEADER_BYTES, FileHeader, FileKind, FileName, list_files, manifest_path, segment_path,
     temporary_path,

@@ -37,7 +37,7 @@ pub struct BackupSummary {
     pub members: usize,
     /// The number of revoked keys.
     pub revocations: usize,
-    /// The description of the sites, unless an earlier release wrote the backup.
+    /// The description of the sites, if the backup has one.
     pub deployment: Option<String>,
 }
 

@@ -119,8 +119,8 @@ fn bucket_steps(history: &History) -> Steps {
 /// buckets.
 const SAMPLED_STEPS_MAX: u64 = 1_000;
 
-/// Draws the size of each pool. If any site reported no pools, for example because it runs an
-/// earlier release, draws each site's task slots instead.
+/// Draws the size of each pool. If any site reported no pools, draws each site's task slots
+/// instead.
 fn workers_panel(history: &History, to_axis_time: impl Fn(u64) -> f64) -> Option<Panel> {
     let pools = &history.pools;
     let changes = &history.slots.changes;

@@ -56,7 +56,7 @@ impl People {
     }
 
     pub(super) fn add_ended(&mut self, record: &TaskRecord, core_s: f64) {
-        // Older releases logged submits without a name, so their tasks were added to the `open`
+        // The tasks of a submit that was logged without a name were added to the `open`
         // count of the project's owner. Subtract from that same count, even if `record.submitter`
         // names someone else.
         let attributed_to = self.submitter_of(record.task).to_owned();

@@ -589,7 +589,7 @@ mod tests {
             found.map_err(|error| error.to_string())
         };
         let here: SocketAddr = "127.0.0.1:9123".parse().expect("an address");
-        // The first case has no host line, as in files written by earlier releases.
+        // The first case has no host line.
         for registered in ["0.0.0.0:9123\n", "0.0.0.0:9123\nnode7\n", "127.0.0.1:9123\nnode7\n"] {
             assert_eq!(find(registered, "node7"), Ok(here), "{registered}");
         }

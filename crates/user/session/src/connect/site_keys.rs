@@ -43,8 +43,7 @@ impl SiteKeys {
         Ok(SiteKeys { name: name.to_owned(), root: std::path::absolute(&root).unwrap_or(root) })
     }
 
-    /// Returns a site if it has its own keys. A site that was set up by release 0.5 has none, and
-    /// uses the account's keys.
+    /// Returns a site if it has its own keys. Any other site uses the account's keys.
     pub fn find(name: &str) -> Option<SiteKeys> {
         SiteKeys::named(name).ok().filter(|site| site.dir().join("identity.pem").exists())
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use muster_host::runtime::{join_blocking, spawn_blocking};
 use muster_migrate::killed_run;
 use muster_plan::ensemble::{Ensemble, InputFiles, TaskDigests};
 use muster_proto::TaskId;

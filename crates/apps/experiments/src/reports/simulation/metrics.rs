@@ -1,6 +1,6 @@
 //! The metrics by which simulation runs are compared, read from the JSON of their reports.
 //!
-//! Reports saved by older releases may lack some metrics, which are then shown as unknown. In
+//! A saved report may lack some metrics, which are then shown as unknown. In
 //! reports, "top" means the masters, which are at the top of the hierarchy.
 
 use std::collections::BTreeSet;

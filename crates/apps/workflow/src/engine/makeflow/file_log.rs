@@ -158,7 +158,7 @@ fn kill_orphaned_jobs(makeflow: &Makeflow, logged: &Logged, nesting: &Nesting) {
         let read_proc_file =
             |name: &str| fs::read(format!("/proc/{logged_pid}/{name}")).unwrap_or_default();
         // The PID may have been reused, so check that the process has the environment variable that
-        // this workflow sets for its rules. Earlier releases did not set it, so also accept a
+        // this workflow sets for its rules. A process may lack the variable, so also accept a
         // matching command line.
         let expected_cmdline = makeflow
             .rules

@@ -63,8 +63,8 @@ impl<'a> Outputs<'a> {
         makeflow.rules[rule as usize].outputs.iter().map(|output| plain_name(makeflow.name(output)))
     }
 
-    /// Infers which files a rule owns if the log does not say, as in logs from Makeflow or an
-    /// earlier release. Within a directory, the rule owns the files written during `period_us`,
+    /// Infers which files a rule owns if the log does not say, as in logs from Makeflow.
+    /// Within a directory, the rule owns the files written during `period_us`,
     /// which is `[start, end]`. Returns lines for the log.
     pub fn infer_ownership(&mut self, rule: u32, period_us: [u64; 2]) -> String {
         let is_written_in_period = |metadata: &Metadata| {

@@ -118,7 +118,7 @@ pub fn run(options: &FilterOptions, reporter: &dyn Reporter) -> Result<ExitCode,
     let output = OrderedOutput {
         path: &options.output,
         progress: options.checkpoint.as_deref(),
-        // Keep this exact format, so that progress files from earlier releases still match.
+        // Keep this exact format, so that existing progress files still match.
         resume_key: format!(
             "{} {} PieceArgs {{ k: {k}, window: {window}, repeats: {repeats:?} }}",
             file_stamp(&options.reads)?,

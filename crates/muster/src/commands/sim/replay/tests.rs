@@ -6,6 +6,7 @@ use std::sync::Arc;
 use muster_experiments::{ScenarioSource, simulate_scenario};
 use muster_master::{Opened, Submitted};
 use muster_proto::diagnostic::ExitCode;
+use muster_proto::machine::Record as _;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind, ResourceUsage, RunResult};
 use muster_proto::task::{Argv, Command, Policy, TaskBody, Template};
 use muster_proto::{AttemptNo, Epoch, MasterId, Resources, Span, TaskId, TemplateId};
