@@ -19,7 +19,7 @@ use muster_sim::scripted_task::ScriptedTask;
 use muster_sim::user::{Script, UserAction};
 use muster_sim::world::World;
 
-use crate::federation::describe_first_failure;
+use crate::chaos::describe_first_failure;
 
 #[test]
 fn updates_holds_and_budgets_change_no_result_under_faults() {

@@ -6,7 +6,7 @@
 use muster_chaos::federation::{Profile, describe_seed, run_seeds};
 use muster_sim::world::Mutant;
 
-use crate::federation::describe_first_failure;
+use crate::chaos::describe_first_failure;
 
 #[test]
 fn acknowledging_before_it_is_durable_is_caught() {
