@@ -61,12 +61,6 @@ def test_the_native_interface_prints_nothing_and_leaks_nothing(options):
     assert ended.stdout + ended.stderr == ""
 
 
-def test_the_library_exports_all_released_functions():
-    released = (HERE.parents[2] / "tests/compat/c.txt").read_text().split()
-
-    assert set(released) - set(sh("nm -D --defined-only $PREFIX/lib/libmuster.so").stdout.split()) == set()
-
-
 def test_a_program_of_work_queue_is_built_as_its_manual_says(prefix):
     sh(f"cc {STRICT} $TESTS/work_queue.c {AS_WORK_QUEUE}; echo secret > password")
     with subprocess.Popen("./a.out", stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as program:

@@ -8,12 +8,10 @@
 //! An item may have a *lease*: it is then removed unless its owner renews it in time. The directory
 //! never reads a clock, so the leader proposes an `Expire` command when a lease runs out.
 //!
-//! There are three counters:
+//! There are two counters:
 //!
 //! - The *revision* counts the changes to the whole directory.
 //! - An item's *version* counts the changes to that item.
-//! - The *command version* enables commands that later releases added. For example, a command of
-//!   version 3 is refused while the command version is still 2.
 
 mod claims;
 mod keys;
@@ -38,10 +36,6 @@ pub use snapshot::InvalidSnapshot;
 use keys::{HashAndSize, hash_and_size, hash_of};
 use sessions::{Session, SessionUse};
 
-/// The highest command version that this release supports; see
-/// [`CatalogCommand::SetCommandVersion`].
-pub const COMMAND_VERSION: u16 = 3;
-
 /// A command as stored in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
@@ -56,6 +50,8 @@ pub struct Proposal {
 /// The replicated state.
 #[derive(Clone, Debug)]
 pub struct Directory {
+    /// A counter that enables nothing. It is part of the hash, which stored logs check when they
+    /// are replayed.
     command_version: u16,
     revision: Revision,
     items: BTreeMap<Key, Item>,
@@ -78,7 +74,7 @@ pub struct Directory {
 impl Default for Directory {
     fn default() -> Self {
         Self {
-            command_version: COMMAND_VERSION_FIRST,
+            command_version: 1,
             revision: Revision(0),
             items: BTreeMap::new(),
             sessions: BTreeMap::new(),
@@ -120,12 +116,6 @@ impl Directory {
         self.revision
     }
 
-    /// Returns the command version. The replica must halt if it is greater than
-    /// [`COMMAND_VERSION`].
-    pub fn command_version(&self) -> u16 {
-        self.command_version
-    }
-
     /// Returns a hash of the whole state. Costs O(1).
     pub fn hash(&self) -> u64 {
         let parts = [self.hash_sum, self.revision.0, u64::from(self.command_version)];
@@ -147,9 +137,6 @@ impl Directory {
         // Refuse a command whose fields exceed their limits.
         if !command.is_within() {
             return CommandReply::Refused(Refusal::Malformed);
-        }
-        if command.version() > self.command_version {
-            return CommandReply::Refused(Refusal::NeedsUpgrade);
         }
         // A master can reserve a project name with `Claim`. These commands must not bypass that.
         if let CatalogCommand::Register { key, .. }
@@ -459,6 +446,3 @@ type CommandResult = Result<u64, Refusal>;
 fn require_allowed(is_allowed: bool) -> Result<(), Refusal> {
     is_allowed.then_some(()).ok_or(Refusal::NotAllowed)
 }
-
-/// The command version of a new directory.
-const COMMAND_VERSION_FIRST: u16 = 1;

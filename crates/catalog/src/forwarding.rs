@@ -9,8 +9,8 @@
 //!
 //! A request is forwarded at most once. If the leader or the link to it is lost, the outcome is
 //! unknown. The client then retries with the same command id, so the command is still applied only
-//! once (guarantee C10). If the leader runs a release without forwarding, the client is redirected
-//! to the leader instead.
+//! once (guarantee C10). If this replica has no link to the leader, the client is redirected to the
+//! leader instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ use crate::{CatalogReplica, IncomingRequest, ReplicaOutput, RequestId};
 /// The requests that this replica has forwarded, or that other replicas have forwarded to it.
 #[derive(Debug, Default)]
 pub(crate) struct Forwarding {
-    /// The connected replicas that accept forwarded requests.
+    /// The replicas whose links are established and measured.
     pub accepting_replicas: BTreeSet<NodeId>,
     /// The leader to which the requests in `sent` went.
     leader: Option<NodeId>,
@@ -46,8 +46,7 @@ pub(crate) struct ForwardedRequest {
 }
 
 impl CatalogReplica {
-    /// Returns whether the leader accepts forwarded requests and `request` came directly from a
-    /// client.
+    /// Returns whether the leader is connected and `request` came directly from a client.
     pub(crate) fn can_forward(&self, request: RequestId) -> bool {
         let leader = NodeId(self.raft_node.raft.leader_id);
         self.forwarding.accepting_replicas.contains(&leader)

@@ -38,7 +38,7 @@ mod snapshot_chunks;
 mod tick;
 mod validate;
 
-pub use directory::{COMMAND_VERSION, Directory, InvalidSnapshot, LeasedItem, Proposal};
+pub use directory::{Directory, InvalidSnapshot, LeasedItem, Proposal};
 pub use log::InvalidJournal;
 pub use record::{CatalogRecord, LogUpdate};
 
@@ -111,14 +111,12 @@ pub enum ReplicaInput {
         /// The identity in the other replica's certificate.
         peer: Peer,
     },
-    /// The properties of an established link. Reported after [`ReplicaInput::LinkUp`], and updated
+    /// The round trip of an established link. Reported after [`ReplicaInput::LinkUp`], and updated
     /// later.
     LinkMeasured {
         node: NodeId,
         /// The round-trip time, which scales the election timeout and the read retry delay.
         round_trip: Span,
-        /// Whether the other replica's release accepts forwarded requests.
-        takes_forwarded: bool,
     },
     /// A link is lost, with all messages in flight.
     LinkDown { node: NodeId },
@@ -181,7 +179,7 @@ pub enum HaltReason {
     /// The replica was removed from the catalog.
     #[error("this replica was removed from the catalog")]
     Removed,
-    /// A log entry or the command version requires a newer release.
+    /// A log entry requires a newer release.
     #[error("entry {index} of the catalog's log cannot be read by this release")]
     NewerRelease { index: u64 },
     /// The replica's state hash differs from the leader's at the same log index (guarantee C7).
@@ -420,11 +418,11 @@ impl Machine for CatalogReplica {
         }
         let first_output = out.len();
         match input {
-            ReplicaInput::LinkMeasured { node, round_trip, takes_forwarded }
+            ReplicaInput::LinkMeasured { node, round_trip }
                 if self.linked_replicas.contains(&node) =>
             {
                 self.round_trips.insert(node, round_trip);
-                self.forwarding.accepting_replicas.extend(takes_forwarded.then_some(node));
+                self.forwarding.accepting_replicas.insert(node);
             }
             ReplicaInput::LinkMeasured { .. } => {}
             ReplicaInput::Tick => self.tick(now, out),

@@ -16,7 +16,7 @@ use muster_proto::{Lsn, Role, Time};
 use raft::Ready;
 use raft::eraftpb::{Entry as RaftEntry, EntryType, Message as RaftMessage, MessageType};
 
-use crate::directory::{COMMAND_VERSION, Directory, Proposal};
+use crate::directory::{Directory, Proposal};
 use crate::log::EntryPosition;
 use crate::record::{CatalogRecord, LogUpdate};
 use crate::requests::decode_proposal;
@@ -255,9 +255,7 @@ impl CatalogReplica {
         bytes: &[u8],
         out: &mut Vec<ReplicaOutput>,
     ) {
-        let proposal =
-            decode_proposal(bytes).filter(|_| self.directory.command_version() <= COMMAND_VERSION);
-        let Some(proposal) = proposal else {
+        let Some(proposal) = decode_proposal(bytes) else {
             return self.halt(HaltReason::NewerRelease { index }, out);
         };
         if let Some(reason) = self.find_divergence(&proposal) {

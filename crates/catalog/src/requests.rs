@@ -20,7 +20,7 @@ use muster_proto::machine::Deadline;
 use muster_proto::{Role, Span, Time};
 use raft::eraftpb::{Message as RaftMessage, MessageType};
 
-use crate::directory::{COMMAND_VERSION, Proposal};
+use crate::directory::Proposal;
 use crate::forwarding::ForwardedRequest;
 use crate::{CatalogOperation, CatalogReplica, IncomingRequest, ReplicaOutput, RequestId, convert};
 
@@ -222,20 +222,11 @@ impl CatalogReplica {
         proposal: Proposal,
         out: &mut Vec<ReplicaOutput>,
     ) {
-        // The directory's command version determines which commands are enabled. Refuse to raise it
-        // beyond what this release supports, which would halt this replica and possibly all others.
-        if matches!(proposal.command, CatalogCommand::SetCommandVersion { version } if version > COMMAND_VERSION)
+        // These roles may only read, so keep them from filling the log. `SetCommandVersion` is only
+        // ever replayed.
+        if matches!(proposal.requester.role, Role::Submitter | Role::Observer)
+            || matches!(proposal.command, CatalogCommand::SetCommandVersion { .. })
         {
-            return out.push(refusal(request, Refusal::Outdated));
-        }
-        // Refuse a command that needs a higher command version than the directory has, because
-        // replicas that run an older release could not decode the entry.
-        if proposal.command.version() > self.directory.command_version() {
-            return out.push(refusal(request, Refusal::NeedsUpgrade));
-        }
-        // Refuse these roles before they reach the log, because replicas that run an older release
-        // do not know them and could not decode the entry.
-        if matches!(proposal.requester.role, Role::Submitter | Role::Observer) {
             return out.push(refusal(request, Refusal::NotAllowed));
         }
         if !proposal.command.is_within() {

@@ -15,17 +15,6 @@ impl Diagnostic for JsonError {
     }
 }
 
-/// The master's release lacks a feature. The field describes the unsupported action.
-#[derive(Debug, thiserror::Error)]
-#[error("the master runs an earlier release, which cannot {0}; upgrade it")]
-pub struct EarlierMaster(pub &'static str);
-
-impl Diagnostic for EarlierMaster {
-    fn code(&self) -> &'static str {
-        "MU0303"
-    }
-}
-
 /// The options passed clap's checks, but are invalid.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]

@@ -119,7 +119,7 @@ enum Command {
     Sim(sim::Sim),
     #[command(subcommand)]
     Journal(journal::JournalArgs),
-    #[command(name = "__local-cluster", alias = "__sites", hide = true)]
+    #[command(name = "__local-cluster", hide = true)]
     LocalCluster(local_cluster::LocalClusterArgs),
     #[command(name = "__node-worker", hide = true)]
     NodeWorker(commands::node_worker::NodeWorkerArgs),
@@ -330,7 +330,6 @@ fn main() -> process::ExitCode {
     }
     logging::init(muster.command.log_format());
     muster_deploy::notice::set_listener(output::print_notice);
-    muster_deploy::tunnel::use_port_forward();
     let result = muster.command.run();
     muster_host::runtime::log_queue::flush();
     let exit = result.unwrap_or_else(|error| {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::numbering::Numbering;
 use muster_proto::phase::Phase;
@@ -192,7 +192,7 @@ impl TaskFilter {
     /// Calls `visit` with the record of each task, in order.
     ///
     /// # Errors
-    /// Fails if the master is unreachable or too old to list tasks, or if `visit` fails.
+    /// Fails if the master is unreachable, or if `visit` fails.
     pub async fn for_each(
         &self,
         client: &Client,
@@ -228,12 +228,11 @@ impl TaskFilter {
         for (first, last) in &self.ranges {
             let mut next = Some(*first);
             while let Some(first) = next.filter(|first| first <= last) {
-                let page = if let Some(Property::Phase(phase)) = self.property {
+                let mut page = if let Some(Property::Phase(phase)) = self.property {
                     client.list_phase((first, *last), phase).await?
                 } else {
                     client.list_tasks(first, *last).await?
                 };
-                let mut page = page.ok_or(NotListed("tasks"))?;
                 page.iter_mut().for_each(|record| locations.fill_in(record));
                 next = page.last().map(|record| TaskId(record.task.0 + 1));
                 let is_wanted = |record: &&TaskRecord| self.holds(record);
@@ -271,23 +270,6 @@ async fn fetch_task_locations(client: &Client) -> Result<TaskPlaces, CommandErro
         );
     }
     Ok(locations)
-}
-
-/// The master runs an earlier release, which cannot list the named items (tasks or workers).
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "the master runs an earlier release, which lists no {0}: restart the master with this release"
-)]
-pub struct NotListed(pub &'static str);
-
-impl Diagnostic for NotListed {
-    fn code(&self) -> &'static str {
-        "MU0303"
-    }
-
-    fn exit_code(&self) -> ExitCode {
-        ExitCode::VersionMismatch
-    }
 }
 
 /// Prints the tasks that `text` selects.

@@ -285,8 +285,8 @@ pub enum CatalogCommand {
     Put { key: Key, value: Value, expect: Precondition },
     /// Removes a setting, weight or revocation.
     Delete { key: Key, expect: Precondition },
-    /// Raises the catalog's *command version* by one, which enables newer commands. For example,
-    /// `Claim` is refused until the version is 2. Every replica must support the new version.
+    /// Raises a counter that is part of the directory's hash. Replicas replay this command from
+    /// stored logs, but never propose it.
     #[serde(rename = "Fence")]
     SetCommandVersion {
         #[serde(rename = "meaning")]
@@ -308,7 +308,6 @@ pub enum CatalogCommand {
         hash: u64,
     },
     /// Registers or renews the name of a project, unless another project has claimed that name.
-    /// Needs command version 2.
     Claim {
         key: Key,
         value: Value,
@@ -319,37 +318,21 @@ pub enum CatalogCommand {
         replaces: bool,
     },
     /// Releases a project name, unless a newer master process holds it or a standby may take over.
-    /// Needs command version 2.
     Release {
         key: Key,
         master: MasterId,
         /// The epoch of the requesting master.
         epoch: Epoch,
     },
-    /// Replaces the record of a master's primary, by compare-and-set. Needs command version 2.
+    /// Replaces the record of a master's primary, by compare-and-set.
     SetPrimary {
         master: MasterId,
         record: PrimaryRecord,
         /// The expected version of the current record; 0 if there is none.
         expect: u64,
     },
-    /// Replaces the addresses of the requesting replica. Needs command version 3.
+    /// Replaces the addresses of the requesting replica.
     MoveReplica { node: NodeId, addresses: Vec<String> },
-}
-
-impl CatalogCommand {
-    /// Returns the command version that introduced this command.
-    pub fn version(&self) -> u16 {
-        if let CatalogCommand::MoveReplica { .. } = self {
-            return 3;
-        }
-        1 + u16::from(matches!(
-            self,
-            CatalogCommand::Claim { .. }
-                | CatalogCommand::Release { .. }
-                | CatalogCommand::SetPrimary { .. }
-        ))
-    }
 }
 
 /// The result of an applied command.
@@ -403,8 +386,6 @@ pub enum Refusal {
     /// The session has already sent a later command.
     #[serde(rename = "Late")]
     AlreadySuperseded,
-    /// The command needs a later command version than the catalog has.
-    NeedsUpgrade,
 }
 
 /// A pattern for names.

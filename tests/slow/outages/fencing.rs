@@ -173,13 +173,8 @@ fn replaced_master_cannot_reuse_its_take_over_flag() {
 #[test]
 fn master_exits_when_another_project_takes_its_name() {
     let hosts = Hosts::new();
-    let (owner, catalog) = hosts.owner_with_catalog();
+    let (owner, _catalog) = hosts.owner_with_catalog();
     let mut replaced = owner.start_registered("p");
-    // The catalog tells apart two projects with the same name only after it has switched to its
-    // newer command format.
-    until_true("names are bound to projects", SOON, || {
-        catalog.log().contains("new command version")
-    });
 
     let _other = owner.start("other", "master --project p --state-dir other --take-over");
 

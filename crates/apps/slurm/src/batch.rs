@@ -106,8 +106,8 @@ fn attempt_resources() -> Option<Resources> {
     })
 }
 
-/// Returns the attempt's current time limit in seconds. A worker of an earlier release does not
-/// tell it, so the limit at submission applies.
+/// Returns the attempt's current time limit in seconds. If the worker's file cannot be read, the
+/// limit at submission applies.
 fn time_limit_s(job: &SbatchJob) -> Option<u64> {
     match env::var_os(TIME_LIMIT_FILE).and_then(|path| fs::read_to_string(path).ok()) {
         Some(seconds) => seconds.parse().ok(),

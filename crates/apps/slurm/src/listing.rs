@@ -73,8 +73,6 @@ async fn fetch_records(client: &Client, mut first: u64, last: u64) -> Result<Vec
     let mut relevant = Vec::new();
     while first <= last {
         let page = client.list_tasks(TaskId(first), TaskId(last)).await?;
-        let page = page
-            .context("the master runs an earlier release: restart the master with this release")?;
         let Some(last_record) = page.last() else {
             break;
         };

@@ -303,22 +303,25 @@ fn c10_retry_is_applied_once_and_evicted_session_is_refused() {
     fixture.directory.check();
 }
 
-/// The command version determines which commands are enabled. It starts at 1, and `Claim` needs 2.
+/// A stored log has the hashes of its time in `CheckHash` entries, and a replica halts if its own
+/// hash differs after the replay.
 #[test]
-fn user_raises_the_command_version_one_step_at_a_time() {
+fn a_replayed_command_version_is_part_of_the_hash_and_the_snapshot() {
     let mut fixture = Fixture::default();
-    assert_eq!(
-        expect_refusal(&fixture.run(&user(), CatalogCommand::SetCommandVersion { version: 4 })),
-        Refusal::Outdated
-    );
-    assert_eq!(
-        expect_refusal(
-            &fixture.run(&master("m"), CatalogCommand::SetCommandVersion { version: 2 })
-        ),
-        Refusal::NotAllowed
-    );
-    fixture.run(&user(), CatalogCommand::SetCommandVersion { version: 2 });
-    assert_eq!(fixture.directory.command_version(), 2);
+    let set_version = |directory: &mut Directory, version| {
+        let command = CatalogCommand::SetCommandVersion { version };
+        directory.apply(1, &Proposal { requester: catalog(), id: None, command });
+        directory.hash()
+    };
+    let first = fixture.directory.hash();
+
+    let skipped = set_version(&mut fixture.directory, 4);
+    let raised = set_version(&mut fixture.directory, 2);
+
+    assert_eq!(skipped, first);
+    assert_ne!(raised, first);
+    let restored = Directory::from_snapshot(&fixture.directory.to_snapshot());
+    assert_eq!(restored.map(|directory| directory.hash()), Ok(raised));
 }
 
 #[test]
@@ -335,11 +338,6 @@ fn only_the_owner_can_replace_the_project_that_claims_a_name() {
     };
     let release =
         |id| CatalogCommand::Release { key: name.clone(), master: MasterId(id), epoch: Epoch(1) };
-    assert_eq!(
-        expect_refusal(&fixture.run(&requester, claim(1, "ada", 1, false))),
-        Refusal::NeedsUpgrade
-    );
-    fixture.run(&catalog(), CatalogCommand::SetCommandVersion { version: 2 });
 
     // The arguments are `claim(master id, owner, epoch, replaces)` and `release(master id)`.
     for (command, is_done) in [
@@ -390,7 +388,6 @@ fn set_primary(
 fn primary_record_outlives_the_registration_and_fences_older_epochs() {
     let mut fixture = Fixture::default();
     let requester = master("fold");
-    fixture.run(&catalog(), CatalogCommand::SetCommandVersion { version: 2 });
     let name = key(KeyKind::Project, "fold");
     let claim = |id, epoch| CatalogCommand::Claim {
         key: name.clone(),
@@ -437,7 +434,6 @@ fn primary_record_outlives_the_registration_and_fences_older_epochs() {
 fn at_its_limit_the_catalog_forgets_the_oldest_primary_without_a_standby() {
     let mut fixture = Fixture::default();
     let requester = master("fold");
-    fixture.run(&catalog(), CatalogCommand::SetCommandVersion { version: 2 });
 
     for id in 1..=muster_proto::limits::PRIMARIES_MAX as u64 + 1 {
         fixture.run(&requester, set_primary(id, 1, (id == 1).then_some(9), 0));

@@ -118,15 +118,24 @@ fn commands() -> Vec<CatalogCommand> {
     std::iter::successors(Some(CatalogCommand::OpenSession), next_command).collect()
 }
 
-/// Returns the encoded sample commands that belong to `command_version`.
-fn proposals(command_version: u16) -> Vec<u8> {
+/// Returns the encoded sample commands of the golden file `proposals.FILE`.
+fn proposals(file: u16) -> Vec<u8> {
     let command_ids = [None, Some(CommandId { session: 300, seq: 2 })];
     let proposal = |(number, command)| Proposal {
         requester: identity(Role::User, "ada"),
         id: command_ids[number % 2],
         command,
     };
-    let commands = commands().into_iter().filter(|command| command.version() == command_version);
+    let commands = commands().into_iter().filter(|command| {
+        let is_move = matches!(command, CatalogCommand::MoveReplica { .. });
+        let is_claim = matches!(
+            command,
+            CatalogCommand::Claim { .. }
+                | CatalogCommand::Release { .. }
+                | CatalogCommand::SetPrimary { .. }
+        );
+        file == if is_move { 3 } else { 1 + u16::from(is_claim) }
+    });
     let proposals = commands.enumerate().map(proposal);
     proposals
         .flat_map(|proposal| postcard::to_allocvec(&proposal).expect("the sample serializes"))
@@ -212,7 +221,7 @@ fn log_update() -> CatalogRecord {
     })
 }
 
-/// Returns a sample of the variant that follows `body`, among the variants in wire version 1.
+/// Returns a sample of the variant that follows `body`, among the variants in the golden file `messages.1`.
 fn next_body(body: &MessageBody) -> Option<MessageBody> {
     let index = 300;
     let commit = 299;

@@ -4,7 +4,6 @@
 //! Times are in microseconds. `kill_process(host, downtime)` kills a replica and restarts it after
 //! `downtime`. `CatalogMutant::None` selects the correct catalog, without an injected bug.
 
-use muster_catalog::COMMAND_VERSION;
 use muster_proto::catalog::{
     CatalogCommand, CommandId, CommandReply, Filter, Freshness, Key, KeyKind, MembershipChange,
     Pattern, Precondition, Project, Query, Refusal, RequestError, Response, Revision, Value,
@@ -402,7 +401,7 @@ fn removing_the_leader_elects_a_new_one() {
 }
 
 #[test]
-fn oversized_command_and_unsupported_version_are_not_proposed() {
+fn oversized_command_and_command_version_are_not_proposed() {
     let mut world = running_catalog(9, 1, CatalogMutant::None);
     let session = open_session(&mut world, 0, &user());
     let oversized = CatalogCommand::Put {
@@ -410,9 +409,9 @@ fn oversized_command_and_unsupported_version_are_not_proposed() {
         value: Value::Setting(vec![0; 1 << 20]),
         expect: Precondition::Any,
     };
-    let unsupported_version = CatalogCommand::SetCommandVersion { version: COMMAND_VERSION + 1 };
+    let set_version = CatalogCommand::SetCommandVersion { version: 2 };
     for (seq, command, refusal) in
-        [(1, oversized, Refusal::Malformed), (2, unsupported_version, Refusal::Outdated)]
+        [(1, oversized, Refusal::Malformed), (2, set_version, Refusal::NotAllowed)]
     {
         let command = CatalogOperation::Command(Some(CommandId { session, seq }), command);
         assert_eq!(

@@ -163,7 +163,7 @@ async fn warn_of_failed_predecessors(
     };
     // Ignore retried tasks, because their dependents wait for the retry instead. The first page of
     // records is enough for a warning.
-    let mut records = client.list_tasks(first, last).await?.unwrap_or_default();
+    let mut records = client.list_tasks(first, last).await?;
     records.retain(|record| {
         predecessors.contains(record.task)
             && record.retried_as.is_none()

@@ -185,9 +185,7 @@ fn find_log(path: &Path) -> PathBuf {
 
 /// The master sends no events.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "the master of {name} sends no events: it has no event log, or runs an earlier release; run this command on its host"
-)]
+#[error("the master of {name} sends no events: it has no event log; run this command on its host")]
 pub struct NoEvents {
     /// The project.
     pub name: String,

@@ -89,8 +89,7 @@ async fn explain_tasks(client: &Client, ranges: &[TaskRange]) -> Result<String, 
         && first == last
     {
         let history = client.explain(ExplainSubject::Task(*first)).await?;
-        // Fetch the record too, because an older master's history lacks the command line.
-        let record = client.list_tasks(*first, *first).await?.unwrap_or_default();
+        let record = client.list_tasks(*first, *first).await?;
         let record = record.first();
         let command = record.map(|record| shell_quote(&record.shown_command()));
         let mut lines: Vec<String> = command.into_iter().chain(history).collect();
@@ -109,24 +108,7 @@ async fn explain_tasks(client: &Client, ranges: &[TaskRange]) -> Result<String, 
         }
         return Ok(to_text(&lines));
     }
-    if let Some((&(first, _), &(_, last))) = ranges.first().zip(ranges.last())
-        && client.list_tasks(first, last).await?.is_some()
-    {
-        return explain_records(client, ranges).await;
-    }
-    // This master cannot list task records, so use the last line of each task's history.
-    let submitted = client.status().await?.tasks.submitted;
-    let tasks = ranges.iter().flat_map(|(first, last)| first.0..=last.0.min(submitted));
-    let mut tasks = tasks.map(TaskId);
-    let mut text = String::new();
-    for task in tasks.by_ref().take(EXPLAINED_MAX) {
-        let history = client.explain(ExplainSubject::Task(task)).await?;
-        text += &to_text(history.last().as_slice());
-    }
-    if let Some(next) = tasks.next() {
-        text += &format!("tasks from {next} on are not shown; name them to see their states\n");
-    }
-    Ok(text)
+    explain_records(client, ranges).await
 }
 
 /// Returns a line for each task: how it ended, or what it waits for.

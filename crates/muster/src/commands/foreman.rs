@@ -22,7 +22,7 @@ pub struct ForemanArgs {
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     site: String,
     /// Masters or foremen to take work from [default: found through the catalog]
-    #[arg(long = "parent", alias = "superior", value_name = "ADDR:PORT", value_delimiter = ',')]
+    #[arg(long = "parent", value_name = "ADDR:PORT", value_delimiter = ',')]
     parents: Vec<String>,
     /// Serve registered projects whose whole name matches this regular expression [default: all, unless --parent is
     /// given]
@@ -46,7 +46,6 @@ pub struct ForemanArgs {
     /// sent the task. `url` does the same, but uses curl for inputs that have a URL
     #[arg(
         long,
-        alias = "files-from",
         value_name = "url|parent",
         default_value = "url",
         value_parser = parse_file_source
@@ -130,7 +129,7 @@ fn parse_weight(text: &str) -> Result<(String, Weight), String> {
 fn parse_file_source(text: &str) -> Result<UrlPolicy, String> {
     match text {
         "url" => Ok(UrlPolicy::Download),
-        "parent" | "superior" => Ok(UrlPolicy::Ignore),
+        "parent" => Ok(UrlPolicy::Ignore),
         _ => Err("expected `url` or `parent`".to_owned()),
     }
 }

@@ -23,7 +23,7 @@ use crate::runtime::{Interrupt, runtime};
 #[derive(Args, Debug)]
 pub struct LocalClusterArgs {
     /// Address of the master
-    #[arg(long, alias = "superior")]
+    #[arg(long)]
     parent: SocketAddr,
     /// Directory for state and logs
     #[arg(long)]

@@ -126,7 +126,7 @@ impl ShellArgs {
     fn no_directory_error(&self, task: TaskId) -> NoDirectory {
         let master = self.master.with_runs();
         let records = master.with_client(async |client| Ok(client.list_tasks(task, task).await?));
-        let record = records.ok().flatten().and_then(|mut list| list.pop());
+        let record = records.ok().and_then(|mut list| list.pop());
         let host = record.map(|record| record.host);
         NoDirectory { task, host: host.filter(|host| !host.is_empty()) }
     }

@@ -35,7 +35,6 @@ pub enum Sim {
     From(from::FromArgs),
     Replay(replay::ReplayArgs),
     Makeflow(makeflow::MakeflowArgs),
-    #[command(alias = "storm")]
     Chaos(chaos::ChaosArgs),
 }
 

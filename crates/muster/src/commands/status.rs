@@ -165,7 +165,7 @@ type FailureGroup = (u64, TaskRecord);
 /// replaced, and that were not dismissed. The largest group comes first.
 ///
 /// Returns no groups if the tasks fill [`FAILURE_PAGES_MAX`] pages or more, because partial counts
-/// would mislead. Returns no count if the master is too old to tell.
+/// would mislead. Returns no count if the master no longer lists the failed tasks.
 async fn group_open_failures(
     client: &Client,
 ) -> Result<(Option<u64>, Option<Vec<FailureGroup>>), CommandError> {
@@ -190,11 +190,11 @@ async fn group_open_failures(
             ));
         };
         let page = client.list_phase((first, TaskId(u64::MAX)), Phase::Failed).await?;
-        let Some(last) = page.iter().flatten().last() else {
+        let Some(last) = page.last() else {
             return Ok((None, None));
         };
         next_task = TaskId(last.task.max(first).0.saturating_add(1));
-        for record in page.into_iter().flatten().filter(|record| open.contains(record.task)) {
+        for record in page.into_iter().filter(|record| open.contains(record.task)) {
             // Only the master knows the retries of external tasks.
             if record.retried_as.is_some() {
                 count -= 1;

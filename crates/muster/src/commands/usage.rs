@@ -21,7 +21,7 @@ use muster_study::dirs;
 
 use crate::args::values::parse_span;
 use crate::args::{CatalogAddressArgs, MasterAddressArgs};
-use crate::error::{EarlierMaster, InvalidOptions};
+use crate::error::InvalidOptions;
 use crate::known_projects::known_projects;
 use crate::output::{print, print_warnings};
 
@@ -109,21 +109,13 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
         "paid GPU hours",
     ]
     .map(str::to_owned);
-    // Omit the GPU and "paid" columns if they are all zero, so that scripts see the same format
-    // as in earlier releases.
-    let has_extras =
-        totals.values().any(|sum| sum.used.gpu_time > Span::ZERO || sum.paid != Usage::default());
-    // The first four numeric columns, up to "CPU hours", are always shown.
-    let column_count = if has_extras { numbers.len() } else { 4 };
-    let mut table =
-        Table::new("Use of the sites", names.chain(numbers.into_iter().take(column_count)));
+    let mut table = Table::new("Use of the sites", names.chain(numbers));
     let mut rows = Vec::from_iter(totals);
     rows.sort_by_key(|(_, row)| std::cmp::Reverse(row.used.core_time));
     for (key, RowTotals { used, paid }) in rows {
         let hours = [used.core_time, used.cpu_time, used.gpu_time, paid.core_time, paid.gpu_time]
             .map(|time| number(time.as_secs_f64() / 3_600.0));
-        let numbers =
-            [count(used.tasks), count(used.failed)].into_iter().chain(hours).take(column_count);
+        let numbers = [count(used.tasks), count(used.failed)].into_iter().chain(hours);
         table.push(key.iter().map(|text| escape_control(text)).chain(numbers));
     }
     print(&if args.csv { table.csv() } else { table.plain() })
@@ -195,7 +187,12 @@ impl UsageArgs {
         for project in &projects {
             master.project = Some(project.clone());
             match master.with_client(async |client| {
-                Ok(client.usage(since_ms).await?.ok_or(EarlierMaster("report usage"))?)
+                let not_a_master = || {
+                    InvalidOptions(
+                        "--all-sites needs a master, but a foreman has answered".to_owned(),
+                    )
+                };
+                Ok(client.usage(since_ms).await?.ok_or_else(not_a_master)?)
             }) {
                 Err(error) if projects.len() > 1 => {
                     print_warnings([format!("the project {project} is not included: {error}")])

@@ -132,7 +132,6 @@ pub struct WorkerArgs {
     /// back to the foreman or master; `parent` always uses the foreman or master
     #[arg(
         long,
-        alias = "files-from",
         value_name = "site|parent",
         default_value = "site",
         value_parser = parse_file_source
@@ -514,7 +513,7 @@ fn parse_request(text: &str) -> Result<Resources, &'static str> {
 fn parse_file_source(text: &str) -> Result<FileSource, String> {
     match text {
         "site" => Ok(FileSource::SitePeers),
-        "parent" | "superior" => Ok(FileSource::Parent),
+        "parent" => Ok(FileSource::Parent),
         _ => Err("expected `site` or `parent`".to_owned()),
     }
 }

@@ -11,7 +11,6 @@ use serde_json::{Value as Json, json};
 
 use crate::args::MasterAddressArgs;
 use crate::output::print;
-use crate::task_list::NotListed;
 
 /// List the workers at all sites of a project, with their resources and tasks
 #[derive(Args, Debug)]
@@ -41,7 +40,6 @@ pub fn workers(args: &WorkersArgs) -> Result<ExitCode, CommandError> {
     // Warn about unresponsive workers, because they stay listed with their last report until their
     // link times out.
     let unresponsive_notes = status.notes.iter().filter(|note| note.is_silent_link());
-    let page = page.ok_or(NotListed("workers"))?;
     let selected = page.workers.iter().filter(|worker| {
         let pool = pool_of_worker(&worker.key.name);
         args.site.as_ref().is_none_or(|site| *site == worker.key.site)

@@ -81,7 +81,7 @@ impl Waiter<'_> {
         all.add(&selection.must_succeed)?;
         self.printer.superseded = find_superseded(client, &selection.unsuccessful, None).await?;
         self.download(&selection.to_download, Some(&mut all)).await?;
-        // An older master does not say which tasks are pending.
+        // Every task that this wait has received belongs to its scope.
         all.add(self.run.received())?;
         self.run.unlock_records().await;
         let mut verdict = Verdict::of_scopes(client, [&all.waits.all, &all.waits.other]).await?;

@@ -18,7 +18,6 @@ VERSION = "%d.%d" % sys.version_info[:2]
 _RUNNER = Path(__file__).with_name("_runner.py")
 
 #: The prefix of the version message that a server writes to standard error when it refuses calls.
-#: Workers of earlier releases fail the call with this message.
 REFUSAL = "muster: the worker's Python is "
 #: Starts an interpreter, or gives the answer by which a server refuses all calls (docs/internals/servers.md).
 _FIND = rf"""command -v "$python" >/dev/null && exec "$python" "$@"

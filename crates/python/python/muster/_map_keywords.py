@@ -19,8 +19,7 @@ _RESERVED = frozenset(
     "inputs outputs env cores memory disk gpus category priority tag retries time_limit prefer algorithm fast_abort in_place "
     "allow_unchanged grace software checkpoint after cases link output_dir".split()
 )
-#: Keywords that are options unless they are used as parameters. Scripts written for earlier
-#: releases may have parameters with these names.
+#: Keywords that are options unless they are used as parameters.
 _SHARED = frozenset({*inspect.signature(Task.__init__).parameters, "after_each", "resume", "max_fails"}) - {"self", "command"} - _RESERVED
 #: The shared keywords that take a single value. A list makes them parameters.
 _SINGLE = _SHARED & {"key", "shell", "resume", "max_fails", *_options.NAMES} - set(_options.REPEATED)

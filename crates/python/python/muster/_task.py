@@ -366,11 +366,7 @@ class Result:
         if outcome.warning:
             warnings.warn(f"task {outcome.number}: {outcome.warning}", stacklevel=2)
         if task is not None and outcome.task and outcome.seconds > 0 and task._prefers_bash() and not getattr(outcome, "ran_in_bash", True):
-            message = (
-                f"a command line ran in sh: worker {outcome.worker} has no bash, "
-                "or the worker, its foreman or the master runs an earlier release"
-            )
-            warnings.warn(message, stacklevel=2)
+            warnings.warn(f"a command line ran in sh: worker {outcome.worker} has no bash", stacklevel=2)
         #: The local paths of the downloaded outputs, keyed by their names in the sandbox.
         self.outputs: dict[str, Path] = {name: Path(path) for name, path, _ in outcome.outputs if path is not None}
         #: The outputs whose files a later result has replaced.

@@ -8,7 +8,6 @@
 //!
 //! The catalog's data and its Raft replication are implemented in the `muster-catalog` crate.
 
-pub(crate) mod command_version;
 pub mod gateway;
 mod links;
 pub(crate) mod moved_replica;

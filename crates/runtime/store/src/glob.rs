@@ -14,15 +14,13 @@ use muster_proto::task::{OutputFile, OutputNeed};
 /// is normally `Optional`, because a pattern may match nothing.
 ///
 /// The exception is a pattern with a wildcard directory, such as `out/*/stats`, which is sent as
-/// `Present` (must exist). Older workers expand wildcards only in the last component. With
-/// `Optional` they would silently drop the files, whereas with `Present` they fail the task.
+/// `Present` (must exist). Task keys hash this value, so it must not change. See [`effective_need`].
 pub fn declared_need(pattern: &str) -> OutputNeed {
     if has_wildcard_directory(pattern) { OutputNeed::Present } else { OutputNeed::Optional }
 }
 
 /// Returns the `OutputNeed` that the worker applies to an output. A pattern such as `out/*/stats`
-/// is treated as `Optional`, because [`declared_need`] sends `Present` only for the sake of older
-/// workers.
+/// is treated as `Optional`, although [`declared_need`] encodes it as `Present`.
 pub fn effective_need(output: &OutputFile) -> OutputNeed {
     if output.need == OutputNeed::Present && has_wildcard_directory(output.name.as_str()) {
         OutputNeed::Optional
@@ -32,7 +30,7 @@ pub fn effective_need(output: &OutputFile) -> OutputNeed {
 }
 
 /// Returns whether a component before the last contains a wildcard.
-pub fn has_wildcard_directory(name: &str) -> bool {
+fn has_wildcard_directory(name: &str) -> bool {
     name.rsplit_once('/').is_some_and(|(directory, _)| is_pattern(directory))
 }
 

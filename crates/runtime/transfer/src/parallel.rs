@@ -29,7 +29,7 @@ pub fn maintain<'a>(
     store: &'a StoreHandle,
 ) -> BoxFuture<'a, ()> {
     Box::pin(async move {
-        if link.carrier() == Carrier::Tcp || !link.supports_ranges_and_parallel() {
+        if link.carrier() == Carrier::Tcp {
             return std::future::pending().await;
         }
         loop {

@@ -20,7 +20,7 @@ use crate::{CHUNK_BYTES, PACK_BYTES, STALL_TIMEOUT, STRIPE_BYTES};
 /// Returns whether a file of this length is transferred in ranges. For a nearby peer, a single
 /// stream is just as fast.
 pub fn is_sent_in_ranges(link: &Link, bytes: u64) -> bool {
-    bytes > PACK_BYTES && link.is_distant() && link.supports_ranges_and_parallel()
+    bytes > PACK_BYTES && link.is_distant()
 }
 
 /// Reads a peer's file in order.

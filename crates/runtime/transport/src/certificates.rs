@@ -162,13 +162,7 @@ fn accept_shared(
     {
         return Err(IdentityError::OtherAuthority);
     }
-    // An older foreman (wire version 8) sends credentials that already have a name, so use those
-    // unchanged.
-    if shared.is_shared() {
-        shared.with_worker_name(&requested_peer.name)
-    } else {
-        Ok(shared.clone())
-    }
+    shared.with_worker_name(&requested_peer.name)
 }
 
 /// Returns how far this host's clock is ahead of the authority's, in milliseconds. The result comes

@@ -52,7 +52,7 @@ pub use dial::{DialError, answers_by_udp, dial, dial_parallel};
 pub(crate) use dial::{DialTimeouts, dial_within};
 pub use link::{Carrier, CloseReason, Link, LinkStatistics};
 pub use listen::{Listener, listen};
-pub use proxy::{Proxy, ProxyError, remember_host_name, set_ssh_tunnel_file};
+pub use proxy::{Proxy, ProxyError, remember_host_name};
 pub use rate_limiter::LinkRate;
 pub use rate_limiter::RateLimiter;
 pub use tcp_streams::TcpTransfer;
@@ -79,24 +79,16 @@ impl LinkKind {
     const ALL: [LinkKind; 4] =
         [LinkKind::Control, LinkKind::Bulk, LinkKind::Certificates, LinkKind::Copies];
 
-    /// Returns the ALPN names in order of preference.
-    fn alpn(self) -> Vec<Vec<u8>> {
-        let names: &[&[u8]] = match self {
-            LinkKind::Control => &[b"muster/1"],
-            LinkKind::Bulk => &[BULK_ALPN, RANGES_ALPN, b"muster-bulk/2"],
-            LinkKind::Certificates => &[CERTIFICATES_ALPN],
-            LinkKind::Copies => &[b"muster-copies/1"],
-        };
-        names.iter().map(|name| name.to_vec()).collect()
+    /// Returns the ALPN name.
+    fn alpn(self) -> &'static [u8] {
+        match self {
+            LinkKind::Control => b"muster/1",
+            LinkKind::Bulk => b"muster-bulk/4",
+            LinkKind::Certificates => b"muster-certificates/1",
+            LinkKind::Copies => b"muster-copies/1",
+        }
     }
 }
-
-const CERTIFICATES_ALPN: &[u8] = b"muster-certificates/1";
-/// The ALPN name of bulk connections since wire version 11, which adds TCP streams.
-const BULK_ALPN: &[u8] = b"muster-bulk/4";
-/// The ALPN name of bulk connections in wire version 10, which adds ranges and parallel
-/// connections.
-const RANGES_ALPN: &[u8] = b"muster-bulk/3";
 
 /// The reason why an endpoint cannot be created, independent of any peer.
 #[derive(Debug, thiserror::Error)]
@@ -222,15 +214,11 @@ fn peer_chain(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
     chain.map_or_else(Vec::new, |chain| *chain)
 }
 
-fn alpn_of(connection: &quinn::Connection) -> Option<Vec<u8>> {
+fn kind_of(connection: &quinn::Connection) -> Option<LinkKind> {
     let data =
         connection.handshake_data()?.downcast::<quinn::crypto::rustls::HandshakeData>().ok()?;
-    data.protocol
-}
-
-fn kind_of(connection: &quinn::Connection) -> Option<LinkKind> {
-    let protocol = alpn_of(connection)?;
-    LinkKind::ALL.into_iter().find(|kind| kind.alpn().contains(&protocol))
+    let protocol = data.protocol?;
+    LinkKind::ALL.into_iter().find(|kind| kind.alpn() == protocol)
 }
 
 /// Logs a rejected peer. The port is omitted because it changes with each retry, and the log can

@@ -25,7 +25,6 @@ mod frame_reader;
 mod heartbeat;
 pub(crate) mod keeper;
 mod known_daemons;
-mod legacy;
 mod mux;
 pub mod person;
 mod resolver;
@@ -42,7 +41,6 @@ use crate::services::{Manager, definition};
 use crate::step::Step;
 use crate::waiting::wait_for;
 
-pub use legacy::use_port_forward;
 use muster_host::clock::wall_ms;
 use muster_node::daemon::DaemonError;
 use muster_proto::Span;
@@ -88,7 +86,7 @@ pub fn open<T>(
     }
     let result = wait_until_open(desired).map_err(CommandError::from).and_then(then);
     match existing {
-        None if result.is_err() => remove(desired)?,
+        None if result.is_err() => services::remove(desired)?,
         Some(existing) if result.is_err() && existing.words() != desired.words() => {
             restart(manager, &existing, &state)?;
         }
@@ -106,14 +104,7 @@ pub fn reopen(service: &ServiceDefinition, host: &str) -> Result<Step, CommandEr
     open(Manager::find_persistent(), &service.with_command(&arguments)?.with_current_login(), Ok)
 }
 
-/// Stops a tunnel and removes its service.
-pub fn remove(service: &ServiceDefinition) -> Result<(), CommandError> {
-    // A tunnel of release 0.5 uses an `ssh -R` forward, which would outlive the service.
-    TunnelState::of(service).cancel_forward(&Ssh::shared(host_of(service))?);
-    services::remove(service)
-}
-
-/// Restarts this host's tunnels to sites if they are down or run an older `muster` executable. Each
+/// Restarts this host's tunnels to sites if they are down or run another `muster` executable. Each
 /// tunnel that is down tries once more at once. If it needs a login, the user is prompted instead,
 /// where that is possible.
 pub fn start_all(manager: Manager) -> Result<(), CommandError> {
@@ -226,7 +217,6 @@ fn restart(
 ) -> Result<(), CommandError> {
     if let Some(existing) = services::find_here(desired.name())? {
         services::stop_process(&existing)?;
-        TunnelState::of(&existing).cancel_forward(&Ssh::shared(host_of(&existing))?);
     }
     state.save(desired)?;
     services::ensure_running(manager, desired).map(drop)

@@ -144,7 +144,7 @@ impl ProjectFollower {
             None => Rc::new(self.location.connect(CONNECT_TIMEOUT).await?),
         };
         self.client.replace(Some(Rc::clone(&client)));
-        // If the master provides no overview, derive the overview from the full status.
+        // A foreman provides no overview, so derive the overview from its status.
         let Some(overview) = client.overview().await? else {
             let status = client.status().await?;
             self.project.borrow_mut().set_overview_and_status(wall_ms(), status);
@@ -201,7 +201,7 @@ impl ProjectFollower {
         };
         let lists = join_all(new_tasks.iter().map(|first| client.list_tasks(*first, *first))).await;
         for (first, list) in new_tasks.iter().zip(lists) {
-            let command = list?.into_iter().flatten().next().map(|record| {
+            let command = list?.into_iter().next().map(|record| {
                 // Show the category only if it differs from the default, the program's name.
                 let program = record.command.first().map_or("", String::as_str);
                 let has_custom_category = !program.ends_with(&record.category);

@@ -66,12 +66,7 @@ pub(crate) async fn find_tasks(
         else {
             return Ok(found);
         };
-        let Some(records) = list(client, filter, (first, last)).await? else {
-            found
-                .notes
-                .push("The master runs an earlier release that cannot list tasks.".to_owned());
-            return Ok(found);
-        };
+        let records = list(client, filter, (first, last)).await?;
         let Some(last_listed) = records.last().map(|record| record.task) else {
             return Ok(found);
         };
@@ -98,7 +93,7 @@ async fn list(
     client: &Client,
     filter: &TaskListFilter,
     range: TaskRange,
-) -> Result<Option<Vec<TaskRecord>>, ClientError> {
+) -> Result<Vec<TaskRecord>, ClientError> {
     let (first, last) = range;
     match (filter.queued_with, filter.phase_filter) {
         (Some(task_in_queue), _) => client.list_queue(range, task_in_queue).await,
@@ -129,7 +124,7 @@ pub(crate) async fn describe_task(
 }
 
 async fn fetch_record(client: &Client, task: TaskId) -> Result<Option<TaskRecord>, ClientError> {
-    Ok(client.list_tasks(task, task).await?.into_iter().flatten().next())
+    Ok(client.list_tasks(task, task).await?.into_iter().next())
 }
 
 /// Returns the tail of a running task's stream, or an empty string on timeout.

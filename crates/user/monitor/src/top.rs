@@ -106,7 +106,7 @@ async fn update(view: &RefCell<View>, follower: &ProjectFollower) -> Duration {
             if let Some(workers) =
                 follower.request_details(async |client| client.workers().await).await
             {
-                view.borrow_mut().workers = workers;
+                view.borrow_mut().workers = Some(workers);
             }
         }
         Page::Failed => {
@@ -140,14 +140,14 @@ async fn failed_tasks(client: &Client) -> Result<Vec<TaskRecord>, ClientError> {
         };
         let range_start = TaskId(range_end.0.saturating_sub(TASKS_PER_LIST).max(1));
         let records = client.list_phase((range_start, range_end), Phase::Failed).await?;
-        let records = records.into_iter().flatten().rev();
+        let records = records.into_iter().rev();
         failed.extend(records.filter(|record| record.state == TaskState::Failed));
         next_range_end = numbering.last_up_to(TaskId(range_start.0 - 1));
     }
     if failed.is_empty() {
         // No recent task has failed, so search from the first task instead.
         let records = client.list_phase((TaskId(1), TaskId(u64::MAX)), Phase::Failed).await?;
-        let records = records.into_iter().flatten().rev();
+        let records = records.into_iter().rev();
         failed.extend(records.filter(|record| record.state == TaskState::Failed));
     }
     failed.truncate(FAILED_MAX);

@@ -209,8 +209,8 @@ impl Search<'_, '_> {
     /// Adds the files in `--config=FILE`, `if=FILE` and `FILE,FILE`.
     fn add_parts(&mut self, original: &str, word: &str) {
         for (original_part, part) in parts_of(original).zip(parts_of(word)) {
-            // Declared outputs are not uploaded. The exception is `--option=FILE`, for
-            // compatibility with earlier releases.
+            // Declared outputs are not uploaded. The exception is `--option=FILE`, which counts
+            // as `--option FILE`, because the program may read the file before it writes it.
             let is_option_value = word.starts_with('-') && word.ends_with(part);
             let exists = || self.finder.entries.find(original_part) != LocalEntry::None;
             if is_option_value || exists() && !(self.declarations.outputs)().has_name(part) {

@@ -24,8 +24,7 @@
 //!
 //! # Adding a task option
 //!
-//! 1. Add a tagged field to `Template` in `crates/proto/src/task.rs`. If an older foreman or worker
-//!    must not run tasks with the option, add a capability too.
+//! 1. Add a tagged field to `Template` in `crates/proto/src/task.rs`.
 //! 2. Implement the option in the scheduler, in the master, or in
 //!    `crates/runtime/node/src/task_runner/translate.rs` and the executor.
 //! 3. Add its field, meaning and conflicts to `task_options.rs`, and its name and value to
@@ -35,7 +34,7 @@
 //!    `crates/python/python/muster/_task.py` with `_options.py`. The test in
 //!    `crates/muster/src/args/tasks/parity.rs` names the front ends that still lack it.
 //!
-//! A new option needs no new frame, record, schema or wire version.
+//! A new option needs no new frame, record or schema.
 
 pub mod arguments;
 pub mod command_files;

@@ -16,7 +16,7 @@ pub struct Geography {
     pub distance_us: u64,
     /// Whether some clients can reach only one replica.
     pub has_firewalls: bool,
-    /// Whether replicas forward requests to the leader. Replicas of release 0.3 do not.
+    /// Whether replicas forward requests to the leader. If not, they redirect their clients.
     pub forwards_requests: bool,
 }
 
@@ -40,12 +40,11 @@ impl Geography {
         if target != CatalogMutant::None {
             return Self::default();
         }
-        let forwards = !rng.permille(150);
         Self {
             continents: (0..hosts).map(|_| rng.below(3)).collect(),
             distance_us: [0, 0, 0, 90_000, 500_000][rng.below(5) as usize],
-            has_firewalls: forwards && rng.permille(500),
-            forwards_requests: forwards,
+            has_firewalls: rng.permille(500),
+            forwards_requests: true,
         }
     }
 

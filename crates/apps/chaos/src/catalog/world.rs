@@ -359,9 +359,11 @@ impl CatalogWorld {
         let measured = ReplicaInput::LinkMeasured {
             node,
             round_trip: Span(2 * self.geography.delay_us(host, other)),
-            takes_forwarded: self.geography.forwards_requests,
         };
-        self.handle_input(host, measured);
+        // A replica forwards requests only over a measured link.
+        if self.geography.forwards_requests {
+            self.handle_input(host, measured);
+        }
     }
 
     /// Kills a process; unsynced records may be lost.

@@ -61,7 +61,7 @@ impl World {
         plan.faults
             .iter()
             .for_each(|(at, fault)| events.schedule(*at + WARM_UP, Event::Fault(*fault)));
-        let mut world = World {
+        World {
             now: Time(0),
             rng,
             hosts,
@@ -73,12 +73,7 @@ impl World {
             events,
             catalog: Directory::default(),
             applied_commands: 0,
-        };
-        // Upgrade the new catalog to the current command version, one version at a time.
-        for version in 2..=muster_catalog::COMMAND_VERSION {
-            world.apply(PeerRole::User, CatalogCommand::SetCommandVersion { version });
         }
-        world
     }
 
     pub fn run(mut self) -> Result<StandbyCounts, BrokenGuarantee> {

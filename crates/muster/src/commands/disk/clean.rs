@@ -38,7 +38,7 @@ pub fn clean(places: &[DiskPlace]) -> Vec<FileError> {
     // A request file that still exists was never picked up.
     for request in requests.iter().filter(|request| fs::remove_file(request).is_ok()) {
         let error = io::Error::other(
-            "the daemon that uses this directory does not answer; it may run an earlier release. Stop the daemon, and clean again",
+            "the daemon that uses this directory does not answer. Stop the daemon, and clean again",
         );
         errors.push(FileError::new(request.parent().unwrap_or(request), error));
     }

@@ -139,7 +139,7 @@ async fn drained_by_sites(client: &Client) -> Vec<(String, String)> {
 }
 
 async fn known_names(client: &Client) -> Option<BTreeSet<String>> {
-    let workers = client.workers().await.ok()??.workers.into_iter();
+    let workers = client.workers().await.ok()?.workers.into_iter();
     let mut names = BTreeSet::from_iter(
         workers.flat_map(|worker| [worker.host, worker.key.name, worker.key.site]),
     );
@@ -173,9 +173,7 @@ async fn wait_until_applied(client: &Client, windows: &[DrainWindow]) {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    eprintln!(
-        "muster: warning: the foreman has not applied the change; restart the foreman if it runs an earlier release"
-    );
+    eprintln!("muster: warning: the foreman has not applied the change; see its log");
 }
 
 const POLLS_MAX: u32 = 50;

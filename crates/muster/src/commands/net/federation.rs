@@ -244,7 +244,6 @@ fn check_standby(project: &str, status: &StatusReply, steps: &mut Steps) {
         StandbyState::CatchingUp => {
             steps.warn("standby", format!("{daemon} is catching up, and would not take over yet"))
         }
-        // Report this here, because an older master does not include it in `problems`.
         StandbyState::Blocking | StandbyState::Lost => steps.add(
             "standby",
             false,
@@ -286,7 +285,7 @@ fn check_sites(
                 && registered.as_ref().is_some_and(|sites| !sites.contains(name.as_str()))
             {
                 let text = format!(
-                    "the foreman of {name} is not in the catalog, and would not follow a standby: run this check there, and upgrade an earlier release"
+                    "the foreman of {name} is not in the catalog, and would not follow a standby: run this check there"
                 );
                 steps.warn("catalog", text);
             }

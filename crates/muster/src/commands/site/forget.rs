@@ -47,8 +47,7 @@ pub fn forget(args: &ForgetArgs) -> Result<ExitCode, CommandError> {
             Some(true) => client.forget_site(name.clone()).await?,
         }
         // Check that the master no longer lists the site.
-        Ok(is_lost(client.status().await?)
-            .map(|_| "is still known: the master may run an earlier release"))
+        Ok(is_lost(client.status().await?).map(|_| "is still known; it may have connected again"))
     })?;
     if let Some(refusal) = refusal {
         eprintln!("muster: the site {name} {refusal}");

@@ -99,7 +99,7 @@ pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     run_at_site(session.as_mut(), &Request::RemoveRest)?;
     drop(session);
     if let (Some(service), Some(host)) = (tunnel::find(site), &record.ssh) {
-        tunnel::remove(&service)?;
+        muster_deploy::services::remove(&service)?;
         // Close the shared ssh connection only if no other site uses the same login.
         if SiteRecord::all()?.iter().all(|(name, other)| name == site || other.ssh != record.ssh) {
             Ssh::shared(host)?.close();

@@ -65,9 +65,9 @@ pub(super) fn describe(live: &LiveProject, details: Details) -> String {
     if !live.sites().is_empty() {
         text += &tables::sites(live).plain_without_caption();
     }
-    // Without `--verbose`, show these tables only for a foreman, or for an older master that
-    // reports no site activity. The epoch counts a master's starts, so 0 means a foreman.
-    if details.is_verbose || status.epoch == 0 || status.activity.is_none() {
+    // Without `--verbose`, show these tables only for a foreman. The epoch counts a master's starts,
+    // so 0 means a foreman.
+    if details.is_verbose || status.epoch == 0 {
         text += &link_table(&status.links);
         text += &site_table(&status.sites);
     }
@@ -162,10 +162,8 @@ fn describe_waits(live: &LiveProject) -> Vec<String> {
         None => format!("{}: {}", counted(count(*tasks), "task"), queue.reason),
     }));
     // Tasks without a listed reason are assumed to wait for a free slot. That holds only while
-    // other tasks are running; otherwise a note gives the real cause, such as a restart. Assume
-    // nothing for an older master without `activity`, because it reports no reasons at all.
-    let is_busy =
-        phases.running > 0 && live.status.can_progress() && live.status.activity.is_some();
+    // other tasks are running; otherwise a note gives the real cause, such as a restart.
+    let is_busy = phases.running > 0 && live.status.can_progress() && live.status.epoch > 0;
     let waiting_for_slot = phases.queued.saturating_sub(explained);
     if waiting_for_slot > 0 && is_busy {
         lines.push(format!("{}: queued for a free slot", counted(count(waiting_for_slot), "task")));

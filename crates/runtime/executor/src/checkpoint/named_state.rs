@@ -60,8 +60,8 @@ impl CheckpointHashes {
     }
 }
 
-/// Returns the outputs that hold a task's checkpoint state. Falls back to the `ReturnWhen::Failure`
-/// outputs, because version 8 of the wire protocol declares checkpoint files that way.
+/// Returns the outputs that hold a task's checkpoint state. If a stored task declares none, its
+/// `ReturnWhen::Failure` outputs hold the state.
 pub(crate) fn checkpoint_outputs(execution: &ExecutionSpec) -> impl Iterator<Item = &OutputFile> {
     let has_checkpoint_outputs =
         execution.outputs.iter().any(|output| output.when == ReturnWhen::Checkpoint);

@@ -218,7 +218,6 @@ impl ReplicaLinks {
                 round_trip: muster_transport::catalog::connection::to_span(
                     link.link.statistics().rtt,
                 ),
-                takes_forwarded: true,
             };
         self.links.iter().map(measure).collect()
     }

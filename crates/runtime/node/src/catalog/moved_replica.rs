@@ -4,16 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_catalog::COMMAND_VERSION;
-use muster_proto::catalog::{CatalogCommand, Member, NodeId, Refusal};
+use muster_proto::catalog::{CatalogCommand, Member, NodeId};
 use muster_transport::catalog::addresses::{
     advertised_addresses, is_own_address, resolve, same_host_address,
 };
 use muster_transport::catalog::{CatalogClient, CatalogError};
 use muster_transport::identity::Credentials;
 use tokio::time::sleep;
-
-use super::command_version::answers;
 
 /// A replica's node id and configured addresses.
 #[derive(Debug)]
@@ -32,11 +29,11 @@ pub(crate) async fn keep_addresses_current(
     credentials: Arc<Credentials>,
 ) {
     let local_addresses = vec![same_host_address(replica.listen_address).to_string()];
-    let client = CatalogClient::of_replica(local_addresses, Arc::clone(&credentials));
+    let client = CatalogClient::of_replica(local_addresses, credentials);
     let mut logged_error = None;
     loop {
         sleep(CHECK_INTERVAL).await;
-        match register_if_changed(&replica, &client, &credentials).await {
+        match register_if_changed(&replica, &client).await {
             Ok(()) => logged_error = None,
             Err(error) if logged_error.as_ref() != Some(&error) => {
                 tracing::warn!(why = %error, "cannot register the addresses of this replica; trying again");
@@ -50,7 +47,6 @@ pub(crate) async fn keep_addresses_current(
 async fn register_if_changed(
     replica: &ReplicaAddresses,
     client: &CatalogClient,
-    credentials: &Credentials,
 ) -> Result<(), CatalogError> {
     let members = client.members(REQUEST_TIMEOUT).await?;
     let (this_member, others): (Vec<Member>, _) =
@@ -62,22 +58,7 @@ async fn register_if_changed(
         return Ok(());
     };
     let command = CatalogCommand::MoveReplica { node: replica.node, addresses: addresses.clone() };
-    let result = client.command(command.clone(), REQUEST_TIMEOUT).await;
-    // `NeedsUpgrade` means that the catalog has not enabled `MoveReplica` yet. Enable it by raising
-    // the command version, and try again. That is safe only if every other replica understands the
-    // command, which it shows by answering.
-    if result == Err(CatalogError::Refused(Refusal::NeedsUpgrade)) {
-        for member in &others {
-            if !answers(member, credentials).await {
-                return result.map(drop);
-            }
-        }
-        let version = COMMAND_VERSION;
-        (client.command(CatalogCommand::SetCommandVersion { version }, REQUEST_TIMEOUT)).await?;
-        client.command(command, REQUEST_TIMEOUT).await?;
-    } else {
-        result?;
-    }
+    client.command(command, REQUEST_TIMEOUT).await?;
     tracing::info!(addresses = addresses.join(","), "this replica has new addresses");
     Ok(())
 }

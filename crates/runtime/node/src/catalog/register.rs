@@ -1,13 +1,12 @@
 //! Keeps a daemon's name registered in the catalog for as long as the daemon runs.
 //!
 //! A registration expires unless it is renewed. A master also sends a claim, so that two projects
-//! cannot use the same name. The catalog supports claims only once all its replicas have been
-//! upgraded.
+//! cannot use the same name.
 
 use std::time::Duration;
 
 use muster_host::runtime::next_tick;
-use muster_proto::catalog::{CatalogCommand, Freshness, Key, ProjectClaim, Refusal, Value};
+use muster_proto::catalog::{CatalogCommand, Key, ProjectClaim, Refusal, Value};
 use muster_proto::{Epoch, Span};
 use muster_transport::catalog::{CatalogClient, CatalogError};
 use tokio::sync::{mpsc, watch};
@@ -21,11 +20,6 @@ pub struct Claim {
     pub project: ProjectClaim,
     /// Whether the claim takes the name from an earlier project of the same owner.
     pub replaces: bool,
-    /// Whether to delay the claim until nobody has the name registered.
-    ///
-    /// Set if another master was running under the name. If that master registered without a claim,
-    /// the catalog does not protect its name, and this claim would take the name away from it.
-    pub waits_for_name: bool,
     /// The catalog's refusal is sent here when a newer process or another project takes over the
     /// name.
     pub on_name_lost: mpsc::Sender<Refusal>,
@@ -48,8 +42,7 @@ impl Claim {
 /// changes. Unregisters and returns when the sender of `values` is dropped.
 ///
 /// Retries after every error, for example until the catalog is reachable again or the name is free.
-/// Logs each new error once. If `claim` is given, binds the name to the project as soon as the
-/// catalog supports claims.
+/// Logs each new error once. If `claim` is given, binds the name to the project.
 ///
 /// With `own_addresses`, the value includes the daemon's current addresses, and address changes are
 /// registered within seconds.
@@ -60,15 +53,8 @@ pub async fn keep_registered(
     mut values: watch::Receiver<Value>,
     own_addresses: Option<OwnAddresses>,
 ) {
-    let mut registration = Registration {
-        client,
-        key,
-        claim,
-        is_registered: false,
-        published: None,
-        epoch: None,
-        rejected_claim_count: 0,
-    };
+    let mut registration =
+        Registration { client, key, claim, is_registered: false, published: None, epoch: None };
     let mut logged_error = None;
     loop {
         let mut value = values.borrow_and_update().clone();
@@ -88,14 +74,7 @@ pub async fn keep_registered(
                     tracing::info!(%name, "registered with the catalog");
                 }
                 logged_error = None;
-                // The name may be registered without its claim, if the catalog has not enabled
-                // claims yet. Retry quickly then, because a new catalog enables claims one second
-                // after its first project registers.
-                if (1..=FAST_CLAIM_RETRIES).contains(&registration.rejected_claim_count) {
-                    CLAIM_RETRY_DELAY
-                } else {
-                    RENEW_INTERVAL
-                }
+                RENEW_INTERVAL
             }
             // The lease has expired, so register again immediately.
             Err(CatalogError::Refused(Refusal::NotFound)) if was_registered => continue,
@@ -147,8 +126,6 @@ struct Registration {
     published: Option<Value>,
     /// The master's epoch at the last successful registration; `None` until then.
     epoch: Option<Epoch>,
-    /// Consecutive claims rejected because the catalog does not support claims yet.
-    rejected_claim_count: u32,
 }
 
 impl Registration {
@@ -171,41 +148,17 @@ impl Registration {
         }
         self.published = result.is_ok().then_some(value);
         if let Some(claim) = self.claim.as_mut().filter(|_| result.is_ok()) {
-            (claim.replaces, claim.waits_for_name) = (false, false);
+            claim.replaces = false;
         }
         result
     }
 
-    /// Sends the claim, if there is one and the catalog supports claims. Otherwise sends a plain
-    /// registration or renewal.
-    async fn send(&mut self, value: &Value) -> Result<(), CatalogError> {
+    /// Sends the claim if there is one, and otherwise a plain registration or renewal.
+    async fn send(&self, value: &Value) -> Result<(), CatalogError> {
         let key = self.key.clone();
-        if let Some(claim) = &self.claim {
-            if claim.waits_for_name
-                && self
-                    .client
-                    .get(key.clone(), Freshness::Linearizable, REGISTER_TIMEOUT)
-                    .await?
-                    .0
-                    .is_some()
-            {
-                return Err(CatalogError::Refused(Refusal::OwnedByOther));
-            }
-            match self
-                .client
-                .command(claim.command(key.clone(), value.clone()), REGISTER_TIMEOUT)
-                .await
-            {
-                Err(CatalogError::Refused(Refusal::NeedsUpgrade)) => {
-                    self.rejected_claim_count = self.rejected_claim_count.saturating_add(1)
-                }
-                result => {
-                    self.rejected_claim_count = 0;
-                    return result.map(drop);
-                }
-            }
-        }
-        let command = if self.is_registered {
+        let command = if let Some(claim) = &self.claim {
+            claim.command(key, value.clone())
+        } else if self.is_registered {
             CatalogCommand::Renew {
                 key,
                 value: (self.published.as_ref() != Some(value)).then(|| value.clone()),
@@ -221,19 +174,16 @@ impl Registration {
         if !self.is_registered {
             return;
         }
-        if let Some(claim) = self.claim {
-            let release = CatalogCommand::Release {
-                key: self.key.clone(),
+        let key = self.key;
+        let command = match self.claim {
+            Some(claim) => CatalogCommand::Release {
+                key,
                 master: claim.project.master,
                 epoch: self.epoch.unwrap_or_default(),
-            };
-            if self.client.command(release, REMOVE_TIMEOUT).await
-                != Err(CatalogError::Refused(Refusal::NeedsUpgrade))
-            {
-                return;
-            }
-        }
-        self.client.command(CatalogCommand::Remove { key: self.key }, REMOVE_TIMEOUT).await.ok();
+            },
+            None => CatalogCommand::Remove { key },
+        };
+        self.client.command(command, REMOVE_TIMEOUT).await.ok();
     }
 }
 
@@ -265,9 +215,6 @@ const LEASE: Span = Span::secs(30);
 const RENEW_INTERVAL: Duration = Duration::from_secs(8);
 /// The shortest interval between two updates.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of fast retries of a claim, `CLAIM_RETRY_DELAY` apart.
-const FAST_CLAIM_RETRIES: u32 = 20;
-const CLAIM_RETRY_DELAY: Duration = Duration::from_millis(300);
 /// Delay before a failed registration is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -23,7 +23,6 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::{DaemonError, DaemonOptions, open_listener, report_ready, runtime, state};
-use crate::catalog::command_version::raise_when_upgraded;
 use crate::catalog::gateway;
 use crate::catalog::moved_replica::{ReplicaAddresses, keep_addresses_current};
 use crate::catalog::replica::{self, ReplicaResources};
@@ -130,8 +129,7 @@ async fn open_gateway(address: SocketAddr) -> Result<gateway::Gateway, DaemonErr
     Ok(gateway)
 }
 
-/// Starts the background tasks that renew the replica's certificate, exchange trusted keys, and
-/// enable newer catalog commands once all replicas support them.
+/// Starts the background tasks that renew the replica's certificate and exchange trusted keys.
 async fn start_maintenance_tasks(
     options: &CatalogOptions,
     credentials: &Arc<Credentials>,
@@ -145,7 +143,6 @@ async fn start_maintenance_tasks(
         }
     }
     tasks.spawn("trusted keys", keep_exchanging((**credentials).clone()));
-    tasks.spawn("command version", raise_when_upgraded(address, Arc::clone(credentials)));
     tasks
 }
 

@@ -128,7 +128,6 @@ impl MasterCatalog {
         let claim = Claim {
             project: ProjectClaim { master: master.id(), owner },
             replaces: !name_lookup.is_other_master_running && !is_promoted,
-            waits_for_name: name_lookup.is_other_master_running,
             on_name_lost: tasks.name_lost(),
         };
         let report_epoch = tasks.epoch_observer();

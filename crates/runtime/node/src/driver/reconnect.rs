@@ -153,7 +153,7 @@ async fn maintain_link(
 async fn refresh_addresses(addresses: &mut Vec<SocketAddr>, parent: &Parent) {
     if let Some(name) = &parent.name {
         let mut found = resolve(std::slice::from_ref(name)).await;
-        // Try IPv4 first, because older releases do not listen on IPv6.
+        // Try IPv4 first, because a daemon with `--listen 0.0.0.0` does not listen on IPv6.
         found.sort_by_key(SocketAddr::is_ipv6);
         if !found.is_empty() {
             *addresses = found;

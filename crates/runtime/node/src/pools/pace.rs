@@ -49,6 +49,5 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The number of consecutive idle rounds after which polling slows down.
 const IDLE_ROUNDS_MIN: u32 = 5;
 
-/// Polling interval while idle. A foreman or master of release 0.5 does not announce new tasks, so
-/// the pools may take this long to notice them.
+/// Polling interval while idle. New tasks end the pause early.
 const IDLE_INTERVAL: Duration = Duration::from_secs(9);

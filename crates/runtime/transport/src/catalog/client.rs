@@ -493,9 +493,6 @@ fn refusal_reason(refusal: Refusal) -> String {
         Refusal::NotAllowed => "the role in this host's certificate does not allow the command",
         Refusal::Malformed => "a name or a value is not well-formed or too long",
         Refusal::Outdated => "a newer process of the same name has registered",
-        Refusal::NeedsUpgrade => {
-            "some replicas run a release without this command; upgrade all replicas"
-        }
         Refusal::Full => "the catalog has reached its limit on the number of names",
         Refusal::UnknownSession => "the client's session has expired",
         Refusal::AlreadySuperseded => "a later command of the same session was already applied",

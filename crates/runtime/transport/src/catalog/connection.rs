@@ -1,7 +1,7 @@
 //! A client's single connection to the catalog.
 //!
-//! Any replica can serve the client, by forwarding requests to the Raft leader. If the leader's
-//! release is too old for forwarding, the replica redirects the client to the leader.
+//! Any replica can serve the client, by forwarding requests to the Raft leader. If the replica
+//! has no link to the leader, it redirects the client to the leader.
 //!
 //! If a replica does not answer in time, the client switches to the next replica. Pending requests
 //! then fail, because only their callers know whether a retry is safe.

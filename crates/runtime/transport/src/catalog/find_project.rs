@@ -54,7 +54,7 @@ pub async fn has_standby(client: &CatalogClient, project: &str, timeout: Duratio
 /// Returns the primary record for `master`, with its version.
 ///
 /// # Errors
-/// Fails if the catalog does not answer or runs an older release.
+/// Fails if the catalog does not answer.
 pub async fn find_primary(
     client: &CatalogClient,
     master: MasterId,

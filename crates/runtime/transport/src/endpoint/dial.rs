@@ -156,18 +156,14 @@ pub(super) async fn dial_once(
     if route::is_tunnelled(address) {
         return Box::pin(target.dial_ssh_tunnel()).await;
     }
-    let ssh_tunnel = legacy_ssh_tunnel(credentials);
-    let tcp_delay = match ssh_tunnel {
-        Some(_) => Some(KNOWN_TCP_DELAY),
-        None => dial_history(credentials.peer()).tcp_delay(address).or(timeouts.before_tcp),
-    };
+    let tcp_delay = dial_history(credentials.peer()).tcp_delay(address).or(timeouts.before_tcp);
     let udp = target.dial_udp(timeouts.answer);
     let tcp = async {
         match tcp_delay {
             Some(delay) => sleep(delay).await,
             None => return Err(DialError::NoAnswer { address }),
         }
-        let proxy = ssh_tunnel.or_else(|| Proxy::for_peer(address));
+        let proxy = Proxy::for_peer(address);
         let started_at = Instant::now();
         let fallback = target.open_fallback(proxy, timeouts.answer).await?;
         // TCP works, so the peer is up. Probe UDP again, because the peer may have started only
@@ -218,13 +214,6 @@ pub async fn answers_by_udp(address: SocketAddr, credentials: &Credentials) -> b
         dial_history(credentials.peer()).record(address, DialOutcome::ByUdp);
     }
     dialled.is_ok()
-}
-
-/// Returns the SSH port forward that Muster 0.5 may have set up for the current user, as a proxy.
-pub(super) fn legacy_ssh_tunnel(credentials: &Credentials) -> Option<Proxy> {
-    // A worker sees the forward's port file through the shared home directory. It cannot use the
-    // forward, because it runs on another host.
-    if credentials.peer().role == Role::Worker { None } else { Proxy::of_ssh_tunnel() }
 }
 
 /// Opens a TCP connection through the proxy, or directly if there is none or if it fails.

@@ -14,10 +14,7 @@ use rustls::pki_types::CertificateDer;
 use tokio::runtime::Handle;
 
 use super::tcp_streams::TcpPath;
-use super::{
-    AdmittedPeer, BULK_ALPN, LinkKind, LinkRate, PathWindow, RANGES_ALPN, RateLimiter, alpn_of,
-    tuning,
-};
+use super::{AdmittedPeer, LinkKind, LinkRate, PathWindow, RateLimiter, tuning};
 use crate::identity::{Credentials, Membership, TrustedKeys, UNKNOWN_OPERATOR};
 
 /// A connection to a peer whose certificate and role have been checked.
@@ -188,11 +185,6 @@ impl Link {
     /// Returns the flow control windows of a bulk connection.
     pub fn window(&self) -> &Arc<PathWindow> {
         &self.window
-    }
-
-    /// Returns whether the peer of a bulk connection supports byte ranges and parallel connections.
-    pub fn supports_ranges_and_parallel(&self) -> bool {
-        alpn_of(&self.connection).is_some_and(|name| name == BULK_ALPN || name == RANGES_ALPN)
     }
 
     /// Returns whether this link is a parallel connection.

@@ -1,10 +1,9 @@
 //! Connects through an HTTP proxy, for networks that block other outbound traffic. The proxy is
-//! either named in the environment, or reached through the user's SSH tunnel.
+//! named in the environment.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
-use std::path::PathBuf;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use std::{env, io};
 
@@ -12,7 +11,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use muster_host::runtime::{key_files, spawn_blocking};
+use muster_host::runtime::spawn_blocking;
 
 /// An HTTP proxy.
 #[derive(Clone, PartialEq, Eq)]
@@ -93,23 +92,7 @@ fn host_name_of(target: SocketAddr) -> Option<String> {
     HOST_NAMES.lock().unwrap_or_else(PoisonError::into_inner).get(&target.ip()).cloned()
 }
 
-/// Path of the file that holds the local port of the user's SSH tunnel. The file exists only while
-/// the tunnel is up.
-static SSH_TUNNEL_FILE: OnceLock<PathBuf> = OnceLock::new();
-
-/// Lets this process reach its peers through the ssh tunnel whose port is in the file at `path`.
-pub fn set_ssh_tunnel_file(path: PathBuf) {
-    SSH_TUNNEL_FILE.get_or_init(|| path);
-}
-
 impl Proxy {
-    /// Returns the proxy behind the SSH tunnel, if there is one. Reads the port file each time,
-    /// because every new tunnel has a different port.
-    pub(crate) fn of_ssh_tunnel() -> Option<Proxy> {
-        let port: u16 = key_files::read(SSH_TUNNEL_FILE.get()?)?.trim().parse().ok()?;
-        Some(Proxy { address: format!("127.0.0.1:{port}"), login: None })
-    }
-
     /// Returns the proxy for connections to `target`, according to `https_proxy`, `all_proxy` and
     /// `no_proxy`.
     pub fn for_peer(target: SocketAddr) -> Option<Proxy> {

@@ -30,10 +30,10 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
-use super::dial::{connect_tcp, legacy_ssh_tunnel};
+use super::dial::connect_tcp;
 use super::tls::{self, TlsOverTcp};
 use super::tuning::{FAST_BYTES_PER_S, HANDSHAKE_TIMEOUT};
-use super::{BULK_ALPN, Carrier, Link, LinkKind, Proxy, alpn_of};
+use super::{Carrier, Link, LinkKind, Proxy};
 use crate::identity::{Credentials, keys_of};
 
 /// A TLS stream that carries one transfer in one direction.
@@ -124,8 +124,7 @@ impl Link {
         let path = self.connection.stats().path;
         let is_lossy =
             path.lost_packets * 100 > path.sent_packets.max(PACKETS_MIN) * LOSS_PERCENT_MAX;
-        alpn_of(&self.connection).is_some_and(|name| name == BULK_ALPN)
-            && (self.carrier() == Carrier::Tcp || !is_lossy)
+        (self.carrier() == Carrier::Tcp || !is_lossy)
             // Avoid TCP under a low rate limit, where full socket buffers would drain so slowly
             // that the sender times out.
             && !self.rate_limiter().is_below(FAST_BYTES_PER_S)
@@ -139,11 +138,7 @@ impl Link {
     ) -> io::Result<Box<TlsOverTcp>> {
         let address = self.remote_address();
         let (proxy, connect_timeout, tls_timeout) = match self.carrier() {
-            Carrier::Tcp => (
-                legacy_ssh_tunnel(credentials).or_else(|| Proxy::for_peer(address)),
-                HANDSHAKE_TIMEOUT,
-                HANDSHAKE_TIMEOUT,
-            ),
+            Carrier::Tcp => (Proxy::for_peer(address), HANDSHAKE_TIMEOUT, HANDSHAKE_TIMEOUT),
             Carrier::Udp => {
                 (None, NEAR_CONNECT_TIMEOUT + 4 * self.connection.rtt(), NEAR_TLS_TIMEOUT)
             }

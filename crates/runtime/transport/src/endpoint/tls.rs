@@ -23,7 +23,7 @@ use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio_rustls::{Connect, TlsAcceptor, TlsConnector};
 
-use super::{CERTIFICATES_ALPN, EndpointError, LinkKind, tcp_fallback, tcp_streams};
+use super::{EndpointError, LinkKind, tcp_fallback, tcp_streams};
 use crate::identity::{Credentials, SERVER_NAME, TrustedKeys, is_applicant};
 
 /// Returns a QUIC server configuration that requires client certificates from the federation's
@@ -49,7 +49,7 @@ pub fn server_config(credentials: &Credentials) -> Result<ServerConfig, Endpoint
         .with_protocol_versions(&[&version::TLS13])?
         .with_client_cert_verifier(Arc::new(ClientVerifier(Arc::clone(credentials.trusted()))))
         .with_cert_resolver(Arc::new(OwnCertificate(credentials.clone())));
-    config.alpn_protocols = LinkKind::ALL.map(LinkKind::alpn).concat();
+    config.alpn_protocols = LinkKind::ALL.map(|kind| kind.alpn().to_vec()).into();
     // Disable early data, which can be replayed, and resumption, which would let a session outlive
     // its certificate.
     config.max_early_data_size = 0;
@@ -74,7 +74,7 @@ pub fn client_config(
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_client_cert_resolver(Arc::new(OwnCertificate(credentials.clone())));
-    config.alpn_protocols = kind.alpn();
+    config.alpn_protocols = vec![kind.alpn().to_vec()];
     config.enable_early_data = false;
     config.resumption = Resumption::disabled();
     Ok(config)
@@ -131,7 +131,7 @@ impl ResolvesServerCert for OwnCertificate {
         let certificate = self.0.certificate();
         // An applicant may not know the authority yet, so include the authority's certificate for
         // the protocols that applicants use.
-        let protocols = [CERTIFICATES_ALPN, tcp_fallback::ALPN];
+        let protocols = [LinkKind::Certificates.alpn(), tcp_fallback::ALPN];
         let needs_authority = { hello.alpn() }
             .is_some_and(|mut offered| offered.any(|protocol| protocols.contains(&protocol)));
         Some(if needs_authority {

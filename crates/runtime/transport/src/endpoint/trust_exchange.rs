@@ -63,15 +63,11 @@ async fn exchange_with(credentials: Credentials, address: SocketAddr) {
         // A foreman polls rarely, because it also receives the list over its regular links. It
         // polls only so that the peer learns which version of the list the foreman has.
         let is_foreman = credentials.peer().role == Role::Foreman;
-        let mut next_poll =
+        let next_poll =
             Instant::now() + if is_foreman { RARE_POLL_INTERVAL } else { POLL_INTERVAL };
         if let Ok(link) = connect(address, &anonymous).await {
             let is_answered = sync_trust_list(&link, &credentials).await.is_some();
-            if !is_answered && link.is_closed() {
-                // The peer probably runs an older release, which logs each query as an error, so
-                // poll it rarely.
-                next_poll += RARE_POLL_INTERVAL;
-            } else if is_answered && !is_foreman {
+            if is_answered && !is_foreman {
                 // Long poll: the peer closes the connection when it has a newer list.
                 tokio::select! {
                     _ = link.closed() => {}

@@ -76,8 +76,7 @@ impl std::fmt::Display for Token {
         let mut bytes =
             [&self.secret[..], &self.federation.to_be_bytes(), &self.authority_digest].concat();
         // Mark the end of the catalog replicas by repeating the first address. For example, the
-        // replicas A and B and another address C are written as `A,B,A,C`. Older releases, which do
-        // not know this marker, just try A twice.
+        // replicas A and B and another address C are written as `A,B,A,C`.
         let (replicas, others) = self.addresses.split_at(self.replica_count);
         let addresses = [replicas, &replicas[..self.replica_count.min(1)], others].concat();
         bytes.extend(addresses.join(",").as_bytes());

@@ -212,9 +212,9 @@ impl JoinedHost {
         let Some(shared) = shared
             .filter(|shared| identity.role == Role::Worker && shared.renewal_need().is_usable())
         else {
-            return self.request_credentials(identity, &parents).await;
+            return derive(&self.credentials, identity, &parents).await;
         };
-        match timeout(WORKER_TIMEOUT, self.request_credentials(identity, &parents)).await {
+        match timeout(WORKER_TIMEOUT, derive(&self.credentials, identity, &parents)).await {
             Ok(Err(
                 IdentityError::Unreachable(_)
                 | IdentityError::Refused(CertificateRefusal::NoAuthority),
@@ -222,23 +222,6 @@ impl JoinedHost {
             | Err(_) => shared.with_worker_name(&identity.name),
             Ok(derived) => derived,
         }
-    }
-
-    async fn request_credentials(
-        &self,
-        identity: &Peer,
-        parents: &[SocketAddr],
-    ) -> Result<Credentials, IdentityError> {
-        let derived = derive(&self.credentials, identity, parents).await;
-        // An older authority (wire version 8) refuses a host whose certificate has expired, so
-        // renew it and retry.
-        if let Err(IdentityError::Refused(CertificateRefusal::NotAllowed { .. })) = &derived
-            && self.credentials.renewal_need() == Need::Recovery
-        {
-            renew(&self.credentials, parents).await?;
-            return derive(&self.credentials, identity, parents).await;
-        }
-        derived
     }
 
     /// Renews the host's own certificate if that is due. If the certificate is too old to
@@ -273,7 +256,7 @@ impl JoinedHost {
         if let Some(credentials) = &stored.credentials {
             return renew_or_replace(credentials, Some(self), parents).await;
         }
-        let issued = self.request_credentials(&stored.identity, parents).await?;
+        let issued = derive(&self.credentials, &stored.identity, parents).await?;
         issued.save(&stored.dir)?;
         self.configure_renewal(&issued);
         stored.credentials = Some(issued);
@@ -445,7 +428,6 @@ impl KnownReplicas {
 
 /// Loads the files that are needed for dialling into the cache, so that no dial waits for a disk.
 pub(super) fn preload_addresses(credentials: &Credentials) {
-    crate::endpoint::Proxy::of_ssh_tunnel();
     if let Some(dir) = account_dir(credentials) {
         for path in [dir.join(CATALOG_FILE), dir.join(ADDRESSES_FILE), route::settings_file(&dir)] {
             key_files::read(&path);

@@ -1,9 +1,9 @@
 //! Stores the certificates of a Unix account that has joined a federation. The account may join in
 //! several roles, for example as a user and as a foreman, and has one certificate per role.
 //!
-//! The first role is stored in the key directory itself, and
-//! further roles in `roles/`. An account holds at most one of the personal roles (user, submitter
-//! and observer), so a new personal role replaces the previous one.
+//! The first role is stored in the key directory itself, and further roles in `roles/`. An account
+//! holds at most one of the personal roles (user, submitter and observer), so a new personal role
+//! replaces the previous one.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -186,29 +186,6 @@ impl Daemon {
         Ok(())
     }
 
-    /// If the daemon runs as a plain process with exactly these arguments, restarts it as a
-    /// service. Earlier releases of `site add` started plain processes on hosts without cron and
-    /// systemd.
-    pub fn adopt_process(&self, manager: Manager, arguments: &[&str]) -> Result<(), CommandError> {
-        // In `/proc/PID/cmdline`, each argument ends with a NUL byte.
-        let expected_suffix = format!("/.local/bin/muster\0{}\0", arguments.join("\0"));
-        if self.installed.is_none()
-            && let Some(LockError::Held { by: Some(LockHolder { pid, host: None, .. }) }) =
-                self.lock_holder()
-            && fs::read(format!("/proc/{pid}/cmdline"))
-                .is_ok_and(|cmdline| cmdline.ends_with(expected_suffix.as_bytes()))
-            && let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw)
-        {
-            // Ignore a failure, because the process may have exited already.
-            kill_process(pid, Signal::TERM).ok();
-            wait_for(&format!("the earlier {} to stop", self.role), Span::secs(15), || {
-                self.lock_holder().is_none().then_some(())
-            });
-            self.start(manager, arguments)?;
-        }
-        Ok(())
-    }
-
     /// Returns when the process that holds the daemon's journal has last renewed its lock.
     pub(crate) fn lock_renewed_at(&self) -> Option<std::time::SystemTime> {
         fs::metadata(self.state_dir.join("journal/lock")).ok()?.modified().ok()

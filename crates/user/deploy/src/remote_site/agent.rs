@@ -12,7 +12,7 @@ use clap::{Args, ValueEnum};
 use muster_node::daemon::DaemonError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_session::FileError;
-use muster_session::connect::{joined, site_keys};
+use muster_session::connect::joined;
 use muster_study::dirs;
 use muster_transport::identity::{IdentityError, Token};
 use muster_transport::keys::confirm_role;
@@ -20,7 +20,7 @@ use serde::Serialize;
 
 use super::protocol::{self, Failure, Hello, Request, Wanted};
 use super::reach::{Listening, Responder};
-use super::ssh::{Forward, Ssh};
+use super::ssh::Ssh;
 use super::ssh_log::SshLog;
 use super::{keys, login, removal, repair, supervision};
 use crate::cluster::daemon::Daemon;
@@ -42,9 +42,6 @@ pub struct AgentArgs {
     /// Carry a tunnel over standard input and output
     #[arg(long)]
     tunnel: bool,
-    /// Only announce this forwarded port, for a tunnel of release 0.5
-    #[arg(long)]
-    tunnel_port: Option<u16>,
     /// Start-up stages that are already complete
     #[arg(long, value_enum)]
     after: Vec<Stage>,
@@ -71,19 +68,17 @@ pub fn run(args: &AgentArgs) -> Result<ExitCode, CommandError> {
             return Ok(ExitCode::Success);
         }
         notify(&Notice::OtherLoginNode { site: site.name.clone(), here: this_host(), host });
-        if args.tunnel || args.tunnel_port.is_some() {
+        if args.tunnel {
             return Ok(ExitCode::Failed);
         }
     }
     // This Unix account may hold several sets of keys. Use the site's set from now on.
     keys::select(&site)?;
-    match args.tunnel_port {
-        Some(port) => far_end::hold_port_forward(port)?,
-        None if args.tunnel => {
-            let supervise = move || supervision::keep_services_running(&site);
-            far_end::run_at_site(&dirs::keys()?, supervise).map_err(DaemonError::System)?
-        }
-        None => serve(&site)?,
+    if args.tunnel {
+        let supervise = move || supervision::keep_services_running(&site);
+        far_end::run_at_site(&dirs::keys()?, supervise).map_err(DaemonError::System)?;
+    } else {
+        serve(&site)?;
     }
     Ok(ExitCode::Success)
 }
@@ -97,13 +92,10 @@ fn hop(args: &AgentArgs, host: &str) -> io::Result<bool> {
     let program = env::current_exe()?.display().to_string();
     let mut arguments =
         Vec::from([&program, "__site", "agent", &args.site, "--after=hop"].map(str::to_owned));
-    arguments.extend(args.tunnel_port.map(|port| format!("--tunnel-port={port}")));
     arguments.extend(args.tunnel.then(|| "--tunnel".to_owned()));
-    let forward =
-        args.tunnel_port.map(|port| Forward { remote_port: port, local_port: port }.to_string());
     let _waiting =
         Waiting::for_event(&format!("the login node {host}, which has the site's services"));
-    let mut command = Ssh::plain(host).unattended(forward.as_deref(), &arguments)?;
+    let mut command = Ssh::plain(host).unattended(&arguments)?;
     let rejected = super::ssh::private_dir()?.join(format!("rejected-{}-{host}", this_host()));
     if !args.tunnel {
         fs::remove_file(rejected).ok();
@@ -151,9 +143,7 @@ fn serve(site: &Site) -> Result<(), FileError> {
                 &join(site, &wanted, &tokens)
                     .and_then(|joined| Ok([joined, set_up(site, &wanted)?].concat())),
             ),
-            Request::ListStandbys => {
-                send_result(adopt_processes(site).and_then(|()| removal::list_standbys(site)))
-            }
+            Request::ListStandbys => send_result(removal::list_standbys(site)),
             Request::Drain => send_result(removal::drain(site)),
             Request::RemoveServices => send_result(removal::remove_services(site)),
             Request::RemoveRest => send_result(removal::remove_replica_and_keys(site)),
@@ -178,7 +168,6 @@ fn check(
     responders: &mut Vec<Responder>,
 ) -> Result<Vec<Listening>, CommandError> {
     keys::check_federation(site, &wanted.federation)?;
-    adopt_processes(site)?;
     kept_options::plan(site, SiteKind::Joined, wanted.pool, &wanted.options)?;
     let mut ports = Vec::new();
     for (option, is_requested, daemon) in [
@@ -197,24 +186,6 @@ fn check(
         }
     }
     Ok(ports)
-}
-
-/// Converts daemons that an earlier release started as plain processes into services. See
-/// [`Daemon::adopt_process`].
-fn adopt_processes(site: &Site) -> Result<(), CommandError> {
-    // Leave the account's processes alone if this site has its own set of keys.
-    if site_keys::selected().is_some() {
-        return Ok(());
-    }
-    let manager = Manager::find_persistent();
-    Daemon::foreman(site)?.adopt_process(manager, &["foreman", "--site", &site.name])?;
-    Daemon::catalog()?.adopt_process(manager, &["catalog", "start", "--site", &site.name])?;
-    for entry in fs::read_dir(dirs::state()?.join("masters")).into_iter().flatten().flatten() {
-        let project = entry.file_name().to_string_lossy().into_owned();
-        Daemon::master(&project)?
-            .adopt_process(manager, &["master", "--project", &project, "--standby"])?;
-    }
-    Ok(())
 }
 
 /// Joins the federation. `tokens` holds `(role, invitation)` pairs. A role is skipped if the

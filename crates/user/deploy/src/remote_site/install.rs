@@ -18,7 +18,7 @@ use crate::remote_site::{SiteError, protocol};
 
 /// Both ends of a session must have the same release identifier. The number after the slash is the
 /// version of the agent's protocol.
-pub const RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "/3");
+pub const RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "/4");
 
 /// A status message that the install script prints.
 #[derive(Deserialize, PartialEq, Eq)]

@@ -96,26 +96,18 @@ impl From<muster_proto::diagnostic::CommandError> for Failure {
 pub struct Hello {
     /// The login node on which the agent runs.
     pub host: String,
-    /// The agent's release. Empty for release 0.5, which does not send it.
+    /// The agent's release.  It is empty if the agent sends none.
     #[serde(default)]
     pub release: String,
     /// A loopback port on which the relay of a user's tunnel accepts one connection, to test
     /// whether sshd allows port forwarding. A site's agent opens no such port, and sends 0.
     #[serde(default)]
     pub probe_port: u16,
-    /// Whether the far end of a tunnel answers heartbeats.
-    #[serde(default)]
-    pub echoes_heartbeats: bool,
 }
 
 impl Hello {
     pub fn new(probe_port: u16) -> Hello {
-        Hello {
-            host: this_host(),
-            release: super::install::RELEASE.to_owned(),
-            probe_port,
-            echoes_heartbeats: true,
-        }
+        Hello { host: this_host(), release: super::install::RELEASE.to_owned(), probe_port }
     }
 }
 

@@ -31,7 +31,7 @@ impl Session {
     pub fn open_unattended(ssh: &Ssh, site: &str) -> Result<Session, SiteError> {
         let stderr_file = tempfile::NamedTempFile::new().map_err(install::ssh_error)?;
         let spawn = || {
-            ssh.unattended(None, &install::agent_command(&[site]))?
+            ssh.unattended(&install::agent_command(&[site]))?
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
                 .stderr(stderr_file.reopen()?)

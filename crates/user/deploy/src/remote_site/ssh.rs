@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::{fmt, fs, io};
+use std::{fs, io};
 
 use muster_node::daemon::DaemonError;
 use muster_pool::ssh::SshLine;
@@ -44,26 +44,6 @@ pub enum Login {
     New,
     /// Over a shared connection that is already open, and in no other way.
     Shared,
-}
-
-/// The argument of `ssh -R`: forwards `remote_port` on the remote host to `local_port` on the local
-/// host. Both are loopback ports.
-pub struct Forward {
-    pub remote_port: u16,
-    pub local_port: u16,
-}
-
-impl Forward {
-    /// Chooses a random remote port below the ephemeral port range.
-    pub fn from_any_port(local_port: u16) -> Forward {
-        Forward { remote_port: 20_000 + (super::random() % 12_000) as u16, local_port }
-    }
-}
-
-impl fmt::Display for Forward {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "127.0.0.1:{}:127.0.0.1:{}", self.remote_port, self.local_port)
-    }
 }
 
 impl Ssh {
@@ -109,13 +89,8 @@ impl Ssh {
     /// Returns the command for a tunnel's session, whose standard error is an
     /// `SshLog`. A new connection is shared, so that one login is enough
     /// for the session and for the test of forwarding.
-    pub fn for_tunnel(
-        &self,
-        login: Login,
-        forward: Option<&str>,
-        arguments: &[String],
-    ) -> io::Result<Command> {
-        let line = self.forwarding(forward).args(["-v"]);
+    pub fn for_tunnel(&self, login: Login, arguments: &[String]) -> io::Result<Command> {
+        let line = self.base_options().args(["-v"]);
         let line = match (login, &self.sharing) {
             // `ssh` would log in by itself if the shared connection has just ended.
             (Login::Shared, _) => line.options(&["ProxyCommand=false"]),
@@ -156,25 +131,19 @@ impl Ssh {
         self.command(line, arguments)
     }
 
-    /// Returns an `ssh` command that runs `arguments` on the host without prompts, with an optional
-    /// `-R` forward.
-    pub fn unattended(&self, forward: Option<&str>, arguments: &[String]) -> io::Result<Command> {
-        self.without_prompts(self.forwarding(forward), arguments)
-    }
-
-    fn forwarding(&self, forward: Option<&str>) -> SshLine {
-        forward.into_iter().fold(self.base_options(), |line, forward| {
-            line.options(&["ExitOnForwardFailure=yes"]).args(["-R", forward])
-        })
+    /// Returns an `ssh` command that runs `arguments` on the host without prompts.
+    pub fn unattended(&self, arguments: &[String]) -> io::Result<Command> {
+        self.without_prompts(self.base_options(), arguments)
     }
 
     /// Returns whether the host's sshd refuses `ssh -R`. Call it only after a successful login.
     pub fn forbids_remote_forwarding(&self) -> io::Result<bool> {
         // A second port is tried, because the first may be in use.
         for _ in 0..2 {
-            // The local port does not matter, because nothing connects through this forward.
-            let forward = Forward::from_any_port(1);
-            let argument = forward.to_string();
+            // Choose a port below the ephemeral range. The local port does not matter, because
+            // nothing connects through this forward.
+            let port = 20_000 + super::random() % 12_000;
+            let argument = format!("127.0.0.1:{port}:127.0.0.1:1");
             let is_refused = if self.control(&["check"]) {
                 let is_open = self.control(&["forward", "-R", &argument]);
                 self.control(&["cancel", "-R", &argument]);
@@ -186,7 +155,7 @@ impl Ssh {
                     .options(&["ExitOnForwardFailure=no"])
                     .args(["-R", &argument]);
                 self.capture_stderr(line)?
-                    .contains(&format!("forwarding failed for listen port {}", forward.remote_port))
+                    .contains(&format!("forwarding failed for listen port {port}"))
             };
             if !is_refused {
                 return Ok(false);

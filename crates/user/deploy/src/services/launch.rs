@@ -61,20 +61,8 @@ impl Launch {
     /// Returns its address.
     pub fn wait_until_ready(&mut self) -> Result<String, CommandError> {
         let definition = self.definition.clone();
-        let clock = Clock::start();
-        let is_different_executable = self.uses_different_executable();
-        let started = clock.now();
         self.wait(|| {
-            let Some(address) = definition.ready_address() else {
-                // A service that uses a different executable may be an earlier release, which never
-                // reports readiness. Treat it as ready once it has run for `SPAWN_TIMEOUT`, and
-                // return "" for its unknown address.
-                let is_running = matches!(definition.location(), Ok(ServiceLocation::Process(_)));
-                return (is_different_executable
-                    && is_running
-                    && clock.now().since(started) > SPAWN_TIMEOUT)
-                    .then(String::new);
-            };
+            let address = definition.ready_address()?;
             thread::sleep(SETTLE_TIME);
             definition.ready_address().filter(|current| *current == address)
         })

@@ -19,24 +19,19 @@ use crate::private_file;
 
 pub struct Entrance {
     listener: TcpListener,
-    pub port: u16,
-    file: Option<PathBuf>,
+    port: u16,
+    file: PathBuf,
 }
 
 impl Entrance {
-    pub async fn bind() -> io::Result<Entrance> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-        Ok(Entrance { port: listener.local_addr()?.port(), listener, file: None })
-    }
-
     /// Binds a port and writes it to a file in the key directory `keys`, where local processes look
     /// for it.
     pub async fn for_keys(keys: &Path) -> io::Result<Entrance> {
-        let mut entrance = Entrance::bind().await?;
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        let port = listener.local_addr()?.port();
         let file = route::port_file(keys);
-        private_file::write(&file, &entrance.port).map_err(io::Error::other)?;
-        entrance.file = Some(file);
-        Ok(entrance)
+        private_file::write(&file, &port).map_err(io::Error::other)?;
+        Ok(Entrance { listener, port, file })
     }
 
     /// Runs `serve` for each connection. Never completes.
@@ -66,10 +61,8 @@ impl Drop for Entrance {
     fn drop(&mut self) {
         // Remove the file only if it still holds this port, because a newer tunnel may have
         // overwritten it.
-        if let Some(file) = &self.file
-            && private_file::read(file).is_ok_and(|port| port == Some(self.port))
-        {
-            private_file::remove(file).ok();
+        if private_file::read(&self.file).is_ok_and(|port| port == Some(self.port)) {
+            private_file::remove(&self.file).ok();
         }
     }
 }

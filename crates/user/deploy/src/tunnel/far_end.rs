@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use muster_host::runtime::limits::spawn_thread;
 use muster_node::runtime::runtime;
-use muster_proto::diagnostic::CommandError;
 use muster_transport::route;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
@@ -30,24 +29,18 @@ use yamux::Mode;
 use super::entrance::Entrance;
 use super::heartbeat;
 use super::mux::{Opener, Pipes, Stream, splice};
-use crate::private_file;
 use crate::remote_site::protocol::{self, Hello};
 
 /// The local end's last handshake message, after which multiplexing begins.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Start {
-    /// Makes the far end of an earlier release restart the site's stopped services.
-    pub repairs_site: bool,
-    #[serde(default)]
-    pub sends_heartbeats: bool,
-}
+pub struct Start {}
 
 /// Forwards connections from the site's processes until the session ends, and meanwhile runs
 /// `supervise` on a thread.
 pub fn run_at_site(keys: &Path, supervise: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let runtime = runtime().map_err(io::Error::other)?;
     let entrance = runtime.block_on(Entrance::for_keys(keys))?;
-    let (pipes, start) = handshake(0)?;
+    let pipes = handshake(0)?;
     let (opener, requests) = Opener::new();
     let forward = |socket| {
         let opener = opener.clone();
@@ -59,7 +52,7 @@ pub fn run_at_site(keys: &Path, supervise: impl FnOnce() + Send + 'static) -> io
         tokio::select! {
             ended = pipes.run(Mode::Client, requests, heartbeat::echo) => ended,
             () = entrance.serve(forward) => Ok(()),
-            () = pulse.wait_for_silence(), if start.sends_heartbeats => Ok(()),
+            () = pulse.wait_for_silence() => Ok(()),
         }
     })
 }
@@ -71,13 +64,13 @@ pub fn run_relay() -> io::Result<()> {
     let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let probe_port = listener.local_addr()?.port();
     spawn_thread(move || drop(listener.accept()));
-    let (pipes, start) = handshake(probe_port)?;
+    let pipes = handshake(probe_port)?;
     let (_opener, requests) = Opener::new();
     let pulse = Arc::clone(&pipes.pulse);
     runtime().map_err(io::Error::other)?.block_on(async {
         tokio::select! {
             ended = pipes.run(Mode::Server, requests, relay) => ended,
-            () = pulse.wait_for_silence(), if start.sends_heartbeats => Ok(()),
+            () = pulse.wait_for_silence() => Ok(()),
         }
     })
 }
@@ -92,26 +85,9 @@ async fn relay(mut stream: Stream) -> io::Result<()> {
     splice(stream, socket).await
 }
 
-/// Writes the forwarded port to a file for local processes, and removes the file when the session
-/// ends. Only tunnels set up by release 0.5 use this.
-pub fn hold_port_forward(port: u16) -> Result<(), CommandError> {
-    let path = super::legacy::port_file()?;
-    private_file::write(&path, &port)?;
-    // Block until standard input closes. An error also means that the session has ended.
-    protocol::send(&mut io::stdout(), &Hello::new(0))
-        .and_then(|()| io::copy(&mut io::stdin(), &mut io::sink()))
-        .ok();
-    // Remove the file only if it still holds this port, because a newer tunnel may have overwritten
-    // it.
-    if private_file::read(&path)? == Some(port) {
-        private_file::remove(&path)?;
-    }
-    Ok(())
-}
-
 /// Sends `Hello` and waits for `Start`. The local end uses a relay's `probe_port` to test whether
 /// sshd allows forwarding. A site's tunnel passes 0.
-fn handshake(probe_port: u16) -> io::Result<(Pipes, Start)> {
+fn handshake(probe_port: u16) -> io::Result<Pipes> {
     let mut input = File::from(rustix::stdio::stdin().try_clone_to_owned()?);
     let mut output = File::from(rustix::stdio::stdout().try_clone_to_owned()?);
     // Redirect the standard streams, so that child processes such as `crontab` cannot read from or
@@ -119,8 +95,8 @@ fn handshake(probe_port: u16) -> io::Result<(Pipes, Start)> {
     rustix::stdio::dup2_stdin(File::open("/dev/null")?)?;
     rustix::stdio::dup2_stdout(rustix::stdio::stderr())?;
     protocol::send(&mut output, &Hello::new(probe_port))?;
-    let start = protocol::receive_unbuffered(&mut input).ok_or(io::ErrorKind::UnexpectedEof)?;
-    Ok((Pipes { input: input.into(), output: output.into(), pulse: Arc::default() }, start))
+    let Start {} = protocol::receive_unbuffered(&mut input).ok_or(io::ErrorKind::UnexpectedEof)?;
+    Ok(Pipes { input: input.into(), output: output.into(), pulse: Arc::default() })
 }
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

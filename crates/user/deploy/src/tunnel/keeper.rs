@@ -33,9 +33,9 @@ use super::known_daemons::Source;
 use super::mux::{Opener, Pipes};
 use super::resolver::Resolver;
 use super::state::TunnelState;
-use super::{PERSON_PREFIX, SITE_PREFIX, legacy, person};
+use super::{PERSON_PREFIX, SITE_PREFIX, person};
 use crate::remote_site::protocol::{self, Hello};
-use crate::remote_site::ssh::{Forward, Login, Ssh};
+use crate::remote_site::ssh::{Login, Ssh};
 use crate::remote_site::ssh_log::{LoginFailure, SshLog};
 use crate::remote_site::{SiteRecord, install};
 use crate::services::definition;
@@ -46,7 +46,7 @@ use crate::services::definition::ServiceDefinition;
 pub struct TunnelArgs {
     name: String,
     host: String,
-    #[arg(long, value_enum, default_value = "port-forward")]
+    #[arg(long, value_enum)]
     kind: TunnelKind,
     #[arg(long)]
     project: Option<String>,
@@ -62,8 +62,6 @@ pub struct TunnelArgs {
 enum TunnelKind {
     Site,
     Person,
-    /// A legacy `ssh -R` tunnel from release 0.5
-    PortForward,
 }
 
 /// Runs the keeper. When the keeper exits, the remote process's standard input closes, so `ssh`
@@ -82,7 +80,6 @@ pub fn run(args: &TunnelArgs) -> Result<ExitCode, CommandError> {
         pause: PAUSE_MIN,
         shared_failures: 0,
     };
-    keeper.state.cancel_forward(&keeper.ssh);
     // Report that the service is ready.
     service_dir::announce(&args.host);
     loop {
@@ -139,7 +136,6 @@ impl Keeper<'_> {
         let started = clock.now();
         let result = muster_node::daemon::runtime()?.block_on(self.run_session(login, &log_path));
         let duration = Duration::from_micros(clock.now().since(started).0);
-        self.state.cancel_forward(&self.ssh);
         let log = SshLog::read(&log_path);
         let was_open = std::mem::take(&mut self.state.is_open);
         let is_silent = result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut);
@@ -173,27 +169,17 @@ impl Keeper<'_> {
 
     async fn run_session(&mut self, login: Login, log_path: &Path) -> io::Result<()> {
         let name = &self.args.name;
-        let mut legacy_entrance = None;
         let remote_command = SshLog::announcing(match self.args.kind {
             TunnelKind::Site => install::agent_command(&[name, "--tunnel"]),
             TunnelKind::Person => install::relay_command(),
-            TunnelKind::PortForward => {
-                let forward =
-                    Forward::from_any_port(legacy_entrance.insert(Entrance::bind().await?).port);
-                self.state.forward = Some(forward.to_string());
-                install::agent_command(&[name, &format!("--tunnel-port={}", forward.remote_port)])
-            }
         });
         // Use a new file, because an earlier shared connection may still write to the old one.
         fs::remove_file(log_path).ok();
-        let mut command =
-            self.ssh.for_tunnel(login, self.state.forward.as_deref(), &remote_command)?;
+        let mut command = self.ssh.for_tunnel(login, &remote_command)?;
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(File::create(log_path)?);
         let mut child = command.process_group(0).spawn()?;
         let result = match await_hello(&mut child, login, log_path) {
-            Ok(Some((hello, from_remote))) => {
-                self.serve(&mut child, hello, from_remote, legacy_entrance).await
-            }
+            Ok(Some((hello, from_remote))) => self.serve(&mut child, hello, from_remote).await,
             result => result.map(drop),
         };
         end(child, result.is_ok())?;
@@ -206,21 +192,20 @@ impl Keeper<'_> {
         &mut self,
         child: &mut Child,
         hello: Hello,
-        mut from_remote: ChildStdout,
-        legacy_entrance: Option<Entrance>,
+        from_remote: ChildStdout,
     ) -> io::Result<()> {
         let mut to_remote = child.stdin.take().expect("the stdin of ssh is piped");
-        if let Some(legacy_entrance) = legacy_entrance {
-            let resolver = self.site_resolver();
-            self.mark_open(&hello)?;
-            let ended = muster_host::runtime::spawn_blocking(move || {
-                io::copy(&mut from_remote, &mut io::sink())
-            });
-            tokio::select! {
-                _ = ended => {}
-                () = legacy_entrance.serve(|client| legacy::serve(Arc::clone(&resolver), client)) => {}
-            }
-            return Ok(());
+        if hello.release != install::RELEASE {
+            let remedy = match self.args.kind {
+                TunnelKind::Site => format!("`muster site add {}`", self.args.name),
+                TunnelKind::Person => "the next login".to_owned(),
+            };
+            return Err(io::Error::other(format!(
+                "{} runs release {}, but this host runs release {}; {remedy} installs the same release there",
+                self.args.host,
+                escape_control(&hello.release),
+                install::RELEASE
+            )));
         }
         let person_keys = self.args.keys.as_ref().filter(|_| self.args.kind == TunnelKind::Person);
         self.state.is_forbidden = match person_keys {
@@ -232,8 +217,7 @@ impl Keeper<'_> {
                 "its sshd forbids port forwarding. Muster takes that as the centre's policy against tunnels; ask its administrators",
             ));
         }
-        let sends_heartbeats = hello.echoes_heartbeats;
-        protocol::send(&mut to_remote, &Start { repairs_site: true, sends_heartbeats })?;
+        protocol::send(&mut to_remote, &Start {})?;
         let pulse = Arc::<Pulse>::default();
         let (opener, requests) = Opener::new();
         let pipes = Pipes {
@@ -270,7 +254,7 @@ impl Keeper<'_> {
         };
         tokio::select! {
             ended = session => ended,
-            silent = watch, if sends_heartbeats => silent,
+            silent = watch => silent,
         }
     }
 

@@ -80,7 +80,7 @@ pub fn join_through(
     if (joined.is_err() || host.is_none())
         && let Some(service) = services::find_here(&service_name(keys))?
     {
-        super::remove(&service)?;
+        services::remove(&service)?;
     }
     joined
 }

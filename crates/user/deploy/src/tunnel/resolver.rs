@@ -133,29 +133,6 @@ impl Resolver {
         None
     }
 
-    /// Connects by address, for tunnels set up by release 0.5. An unknown address is assumed to be
-    /// a former address of the local host, so the local daemon with the same port is used.
-    pub async fn connect_by_address(&self, requested: SocketAddr) -> Option<TcpStream> {
-        self.reload_known().await;
-        self.watch_catalog().await;
-        let any_daemon = &Destination::Authority;
-        let mut address = None;
-        for text in
-            [self.addresses_from_catalog(any_daemon), self.known().given(any_daemon)].concat()
-        {
-            if resolve(&[text]).await.contains(&requested) {
-                address = Some(requested);
-            }
-        }
-        let local = resolve(&self.known().local(any_daemon))
-            .await
-            .into_iter()
-            .find(|local| local.port() == requested.port());
-        let address = address.or(local)?;
-        self.identify(address).await?;
-        self.open_socket(address).await
-    }
-
     async fn projects(&self) -> Vec<String> {
         self.reload_known().await;
         self.watch_catalog().await;

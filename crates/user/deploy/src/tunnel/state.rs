@@ -7,7 +7,6 @@ use muster_session::FileError;
 use serde::{Deserialize, Serialize};
 
 use crate::private_file;
-use crate::remote_site::ssh::Ssh;
 use crate::remote_site::ssh_log::LoginFailure;
 use crate::services::definition::ServiceDefinition;
 
@@ -30,9 +29,6 @@ pub(super) struct TunnelState {
     next_login_ms: u64,
     /// A shared connection of the user's that has stopped working; see [`Ssh::shared_connection`].
     pub avoided_connection: Option<String>,
-    /// The `-R` argument of a legacy tunnel. It is saved so that the forward can be cancelled,
-    /// because on a shared connection a forward outlives the `ssh` that opened it.
-    pub forward: Option<String>,
 }
 
 impl TunnelState {
@@ -99,14 +95,7 @@ impl TunnelState {
             is_open: true,
             release,
             avoided_connection: self.avoided_connection.clone(),
-            forward: self.forward.clone(),
             ..TunnelState::default()
-        }
-    }
-
-    pub fn cancel_forward(&mut self, ssh: &Ssh) {
-        if let Some(forward) = self.forward.take() {
-            ssh.control(&["cancel", "-R", &forward]);
         }
     }
 }

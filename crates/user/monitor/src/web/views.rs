@@ -214,10 +214,7 @@ fn spawn_follower(follower: ProjectFollower) -> (Rc<ProjectFollower>, AbortHandl
 
 async fn workers_page(follower: &ProjectFollower, query: &str) -> Markup {
     match follower.request_details(async |client| client.workers().await).await {
-        Some(Some(page)) => pages::workers(&WorkerListFilter::of_query(query), &page),
-        Some(None) => {
-            pages::information("The master runs an earlier release that cannot list workers.")
-        }
+        Some(page) => pages::workers(&WorkerListFilter::of_query(query), &page),
         None => pages::banner(Severity::Caution, NO_ANSWER),
     }
 }

@@ -109,7 +109,6 @@ pub fn parse_outputs(
             path,
             required: need != OutputNeed::Optional && when == ReturnWhen::Always,
         };
-        // Some patterns are declared differently, for the sake of older workers.
         if is_pattern(name.as_str()) && template.in_place.is_none() {
             need = declared_need(name.as_str());
         }

@@ -138,17 +138,6 @@ fn grafana_dashboard_queries_only_exported_metrics() {
 }
 
 #[test]
-fn leases_beyond_slots_count_as_queued_for_older_masters() {
-    let mut project = LiveProject::default();
-    let mut status = status(1, "a");
-    // Like an older master's status, this one has no `activity`. The worker's 8 slots run 8 of its
-    // 100 leased tasks. The other 92 add to the 500 000 queued tasks.
-    (status.tasks.leased, status.links[0].leased) = (100, 100);
-    project.set_overview_and_status(0, status);
-    assert_eq!((project.phases().running, project.phases().queued), (8, 500_092));
-}
-
-#[test]
 fn chart_shows_mean_per_site_and_zero_while_idle() {
     let mut project = LiveProject::default();
     // 30 days, of which the middle 10 are idle. Otherwise site a runs 30 tasks on average, and site

@@ -7,8 +7,8 @@ use muster_transport::catalog::addresses::GivenAddress;
 use muster_transport::endpoint::remember_host_name;
 use muster_transport::route;
 
-/// Resolves `HOST:PORT`. Prefers the first IPv4 address, because all releases listen on IPv4, and
-/// falls back to IPv6.
+/// Resolves `HOST:PORT`. Prefers the first IPv4 address, because a daemon may listen only on IPv4,
+/// and falls back to IPv6.
 ///
 /// # Errors
 /// Fails if the text is not an address, or the host is unknown.

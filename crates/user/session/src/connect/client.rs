@@ -331,8 +331,7 @@ impl Client {
         self.request(StopTasks { ranges }.into(), ReplySender::Cancelled).await
     }
 
-    /// Cancels the tasks that are not leased to a worker or foreman, and returns how many. An older
-    /// master cancels the leased tasks too.
+    /// Cancels the tasks that are not leased to a worker or foreman, and returns how many.
     pub async fn cancel_waiting(&self, ranges: Vec<TaskRange>) -> Result<u64, ClientError> {
         self.identity.record_used_tasks(&ranges);
         self.request(CancelWaiting { ranges }.into(), ReplySender::Cancelled).await
@@ -436,16 +435,14 @@ impl Client {
             .await
     }
 
-    /// Returns one page of the task records from `first` to `last`, in order, or `None` if the
-    /// master is too old to list tasks.
+    /// Returns one page of the task records from `first` to `last`, in order.
     pub async fn list_tasks(
         &self,
         first: TaskId,
         last: TaskId,
-    ) -> Result<Option<Vec<TaskRecord>>, ClientError> {
+    ) -> Result<Vec<TaskRecord>, ClientError> {
         let lines = self.explain(ExplainSubject::Tasks(first, last)).await?;
-        let records = lines.iter().map(|line| serde_json::from_str(line).ok());
-        Ok(records.collect())
+        Ok(inspect::parse_records(&lines))
     }
 
     /// Reads a part of what a running task has written to `source`, from byte `from` on.

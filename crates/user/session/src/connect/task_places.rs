@@ -27,9 +27,9 @@ struct TaskPlace {
 }
 
 impl TaskPlaces {
-    /// Queries the sites through the master. The result is empty for older masters.
+    /// Queries the sites through the master.
     pub async fn query(client: &Client) -> Result<TaskPlaces, ClientError> {
-        Ok(TaskPlaces::of(client.workers().await?.unwrap_or_default()))
+        Ok(TaskPlaces::of(client.workers().await?))
     }
 
     /// Builds the snapshot from a worker listing.

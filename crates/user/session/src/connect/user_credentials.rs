@@ -24,8 +24,7 @@ pub fn user_credentials(keys: Option<PathBuf>) -> Result<Credentials, CommandErr
 /// Fails if the keys cannot be used.
 pub fn issue_user_credentials(keys: &Path, program: &str) -> Result<Credentials, IdentityError> {
     super::ssh_login::ensure_open(keys);
-    // Make the name unique, because a daemon of an earlier release closes a client's connection
-    // when another client connects under the same name.
+    // Make the name unique, so that logs and status pages tell concurrent clients apart.
     let name = format!("{program}-{}-{}", std::process::id(), wall_ms());
     Keys::open(keys)?.issue_to_command(name)
 }

@@ -281,15 +281,13 @@ impl QueueSession<'_> {
         count
     }
 
-    /// Returns which of these tasks are leased to a worker or foreman. Older masters do not report
-    /// this.
+    /// Returns which of these tasks are leased to a worker or foreman.
     async fn find_running(&self, numbers: &[u64]) -> Result<Vec<u64>, CallError> {
         let mut running = Vec::new();
         for (first, last) in self.state.open_tasks(Some(numbers)) {
             let mut next = first;
             while next <= last {
                 let page = self.client.list_tasks(next, last).await?;
-                let page = page.unwrap_or_default();
                 let Some(end) = page.last().map(|record| record.task) else {
                     break;
                 };

@@ -230,8 +230,7 @@ fn format_task_numbers(tasks: &TaskSet) -> String {
     describe_tasks(&Vec::from_iter(tasks.ranges()))
 }
 
-/// Formats a command as `: COMMAND`. Returns an empty string if an older master did not report the
-/// command.
+/// Formats a command as `: COMMAND`. Returns an empty string if the command is unknown.
 fn describe_command(arguments: &[String]) -> String {
     if arguments.is_empty() {
         return String::new();

@@ -204,7 +204,7 @@ impl<'a> Delivery<'a> {
     }
 
     /// Returns the outcomes without the files that turned out to be lost, as the master now records
-    /// them unless it is an older release, and the other files that were not written.
+    /// them, and the other files that were not written.
     fn fail_lost<'o>(
         &self,
         outcomes: &'o [Outcome],

@@ -88,7 +88,7 @@ async fn match_listed(
     };
     let mut next = Some(*first);
     while let Some(from) = next.filter(|from| from <= last) {
-        let page = client.list_tasks(from, *last).await?.unwrap_or_default();
+        let page = client.list_tasks(from, *last).await?;
         next = page.last().map(|record| TaskId(record.task.0 + 1));
         matches.extend(page.iter().filter_map(|record| {
             let position = ensemble.position_of(*undelivered.get(&record.task)?)?;

@@ -1,5 +1,5 @@
-# Names a task's files in its sandbox. Work Queue's Perl module keeps the directories of a path, but scripts for
-# Muster 0.5 and earlier expect the base name. This module makes both kinds of script work.
+# Names a task's files in its sandbox. Work Queue's Perl module keeps the directories of a path, but a script
+# may also use the base name. This module makes both kinds of script work.
 package Work_Queue::BaseNames;
 
 use strict;

@@ -157,7 +157,7 @@ impl Follower {
                 self.is_reachable.store(true, Ordering::Relaxed);
             }
             Err(CopyRequestError::Refused(_)) => self.is_reachable.store(false, Ordering::Relaxed),
-            // Keep the previous result: the primary is down, or runs a release without this check.
+            // Keep the previous result: the primary is down.
             Err(_) => {}
         }
     }

@@ -177,7 +177,6 @@ impl Sender<'_> {
         if self.settings.as_ref() != Some(&settings) {
             self.items.write(&CopyItem::Settings(settings.clone()), &[])?;
             // `Settings` is encoded without the deputies, who therefore need an item of their own.
-            // Omit an empty list, because earlier releases do not know that item.
             if !settings.deputies.is_empty() {
                 self.items.write(&CopyItem::Deputies(settings.deputies.clone()), &[])?;
             }

@@ -148,8 +148,7 @@ impl FileTransfers {
                     stream::read_exact(&mut answer, &mut [0]).await
                 };
                 match exchange.await {
-                    // Older masters refuse this request. Ignore the refusal, because the URL is
-                    // only a hint.
+                    // Ignore a refusal, because the URL is only a hint.
                     Ok(()) | Err(TransferError::Refused(_)) => break,
                     Err(error) => tries_left = back_off_or_fail(error.into(), tries_left).await?,
                 }

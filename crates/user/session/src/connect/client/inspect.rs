@@ -1,7 +1,7 @@
 //! Read-only queries: overview, workers, tasks by phase, failures, history and events.
 //!
-//! Each query returns `None` if the master's release does not support it, or if the query needs an
-//! event log that the master does not keep.
+//! A query returns `None` if a foreman answers instead of a master, or if the query needs an event
+//! log that the master does not keep.
 
 use std::sync::atomic::Ordering;
 
@@ -29,13 +29,13 @@ impl Client {
 
     /// Returns all workers, including those behind foremen, with the tasks of this project that
     /// they run. Merges the master's pages into one.
-    pub async fn workers(&self) -> Result<Option<WorkerPage>, ClientError> {
+    pub async fn workers(&self) -> Result<WorkerPage, ClientError> {
         let mut merged_page = WorkerPage::default();
         loop {
             let after = merged_page.workers.last().map(|last| last.key.clone());
             let question = Question::Workers { master: None, after: after.clone() };
             let Answer::Workers(page) = self.inspect(question).await? else {
-                return Ok(None);
+                return Ok(merged_page);
             };
             // Continue after a truncated page only if it advanced, so that the loop cannot repeat.
             let has_more =
@@ -48,7 +48,7 @@ impl Client {
                 }
             }
             if !has_more {
-                return Ok(Some(merged_page));
+                return Ok(merged_page);
             }
         }
     }
@@ -60,12 +60,12 @@ impl Client {
         &self,
         (first, last): TaskRange,
         phase: Phase,
-    ) -> Result<Option<Vec<TaskRecord>>, ClientError> {
+    ) -> Result<Vec<TaskRecord>, ClientError> {
         if phase != Phase::Done
             && let Some(records) =
                 self.query_task_records(Question::Tasks((first, last), phase)).await?
         {
-            return Ok(Some(records));
+            return Ok(records);
         }
         self.list_tasks(first, last).await
     }
@@ -75,8 +75,11 @@ impl Client {
         &self,
         range: TaskRange,
         other: TaskId,
-    ) -> Result<Option<Vec<TaskRecord>>, ClientError> {
-        self.query_task_records(Question::TasksQueuedWith(range, other)).await
+    ) -> Result<Vec<TaskRecord>, ClientError> {
+        Ok(self
+            .query_task_records(Question::TasksQueuedWith(range, other))
+            .await?
+            .unwrap_or_default())
     }
 
     /// Returns the most common failures, each as a task count and the first affected task.
@@ -137,7 +140,7 @@ impl Client {
         let Answer::Tasks(lines) = self.inspect(question).await? else {
             return Ok(None);
         };
-        Ok(lines.iter().map(|line| serde_json::from_str(line).ok()).collect())
+        Ok(Some(parse_records(&lines)))
     }
 
     async fn inspect(&self, question: Question) -> Result<Answer, ClientError> {
@@ -145,4 +148,8 @@ impl Client {
         let frame = Inspect { ask: request_id, question }.into();
         self.request(frame, |reply| ReplySender::Inspected(request_id, reply)).await
     }
+}
+
+pub(super) fn parse_records(lines: &[String]) -> Vec<TaskRecord> {
+    lines.iter().filter_map(|line| serde_json::from_str(line).ok()).collect()
 }

@@ -202,9 +202,7 @@ impl<'a> Download<'a> {
     async fn resume(&mut self, link: &Link) -> Result<bool, TransferFailure> {
         let root = Arc::clone(&self.root);
         let next = &self.remaining[..1];
-        if !link.supports_ranges_and_parallel() {
-            self.discard_partial();
-        } else if self.partial_file.is_none() && next[0].bytes() > PACK_BYTES {
+        if self.partial_file.is_none() && next[0].bytes() > PACK_BYTES {
             let file = next[0].clone();
             let path = self.root_path.join(path_of(&next[0].target.name));
             self.partial_file =

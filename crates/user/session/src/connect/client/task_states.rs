@@ -91,7 +91,7 @@ impl Client {
     ) -> Result<(), ClientError> {
         let mut last_seen = TaskId(0);
         while let Some((first, last)) = remaining_range(tasks, last_seen) {
-            let page = self.list_tasks(first, last).await?.unwrap_or_default();
+            let page = self.list_tasks(first, last).await?;
             last_seen = page.last().map_or(last, |record| record.task.max(first));
             page.into_iter().filter(|record| tasks.contains(record.task)).for_each(&mut visit);
         }

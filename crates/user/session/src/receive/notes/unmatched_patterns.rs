@@ -7,8 +7,8 @@ use std::path::PathBuf;
 
 use muster_plan::syntax::printable;
 use muster_proto::RelPath;
-use muster_proto::outcome::{Failure, RunResult};
-use muster_store::glob::{PathPattern, SEARCH_STEPS_MAX, has_wildcard_directory};
+use muster_proto::outcome::RunResult;
+use muster_store::glob::{PathPattern, SEARCH_STEPS_MAX};
 use muster_study::paths::local_path;
 use muster_study::records::submitted_tasks::OutputPatterns;
 
@@ -19,8 +19,6 @@ pub struct UnmatchedPatterns {
     /// The working directory, if the tasks use `--in-place`. These tasks return no files, so the
     /// directory is searched at the end instead.
     in_place: Option<PathBuf>,
-    /// A worker that failed a task because it is too old to support wildcards in directory names.
-    outdated_worker: Option<String>,
 }
 
 #[derive(Debug)]
@@ -47,7 +45,6 @@ impl UnmatchedPatterns {
         UnmatchedPatterns {
             patterns: patterns.collect(),
             in_place: outputs.in_place.as_deref().map(local_path),
-            outdated_worker: None,
         }
     }
 
@@ -64,11 +61,6 @@ impl UnmatchedPatterns {
         packed_entries: &[RelPath],
         fill: impl Fn(&str) -> String,
     ) {
-        if let Err(Failure::OutputMissing(name)) = &ran.result
-            && has_wildcard_directory(name.as_str())
-        {
-            self.outdated_worker = Some(ran.worker.clone());
-        }
         let names = ran
             .outputs
             .iter()
@@ -96,13 +88,7 @@ impl UnmatchedPatterns {
         let unmatched = unmatched.map(|pattern| {
             format!("the output pattern '{}' matched nothing in any task", printable(&pattern.text))
         });
-        let outdated = self.outdated_worker.iter().map(|worker| {
-            format!(
-                "worker {} cannot match wildcards in directories; upgrade it, or name the whole directory as an output",
-                printable(worker)
-            )
-        });
-        unmatched.chain(outdated).collect()
+        unmatched.collect()
     }
 
     /// Whether a pattern that matched no returned file deserves a warning. It must have applied to
