@@ -75,7 +75,7 @@ fn exported_journals_keep_their_names() {
     }
 }
 
-/// `catalog-snapshot.json` was written by the first release and has an item of each kind.
+/// `catalog-snapshot.json` has an item of each kind.
 #[test]
 fn an_old_snapshot_of_the_catalog_is_restored_and_written_again() {
     let fixture = Fixture::new();
@@ -107,8 +107,7 @@ fn reports_of_the_simulator_keep_their_fields() {
     let simulated = fixture.run("sim run small.toml --json", SOON);
     let chaos = fixture.run("sim chaos --seeds 1 --json", SOON);
     let mut fields = BTreeSet::new();
-    // In the golden file, the fields of `sim chaos` have the prefix `storm`.
-    for (name, result) in [("run", simulated), ("storm", chaos)] {
+    for (name, result) in [("run", simulated), ("chaos", chaos)] {
         collect_fields(name, &result.ended_with(0).last_json(), &mut fields);
     }
     let lines: Vec<String> = fields.into_iter().map(|field| field + "\n").collect();

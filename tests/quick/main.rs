@@ -7,6 +7,7 @@ use muster_tests::{daemon, fixture, pages, wait};
 mod exec;
 mod formats;
 mod modes;
+mod other_release;
 mod overwrite_rules;
 mod private_state;
 mod refused_syntax;

@@ -9,6 +9,7 @@
 mod explanation;
 mod note;
 mod problem;
+mod release_mismatch;
 mod sentence;
 mod wait;
 
@@ -17,5 +18,6 @@ pub use explanation::{
 };
 pub use note::{HostFailure, IdlePool, Note, NoteKind, OmittedItems, QuarantineCause, Restart};
 pub use problem::{Problem, ProblemKind, without_symptoms};
+pub use release_mismatch::ReleaseMismatch;
 pub use sentence::Sentence;
 pub use wait::{TasksAhead, Wait, WaitCause};

@@ -201,7 +201,8 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
             role == Role::Master
         }
         FrameKind::ExplainReply | FrameKind::InspectReply | FrameKind::Demand => is_parent,
-        FrameKind::StatusReply | FrameKind::ReadOutputReply => is_parent || is_child,
+        FrameKind::StatusReply => is_parent || is_child || role == Role::Catalog,
+        FrameKind::ReadOutputReply => is_parent || is_child,
         FrameKind::CatalogResponse | FrameKind::ReplicaHello | FrameKind::RaftMessage => {
             role == Role::Catalog
         }

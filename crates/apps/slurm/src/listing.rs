@@ -4,7 +4,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use muster_proto::TaskId;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::outcome::{Failure, Resource};

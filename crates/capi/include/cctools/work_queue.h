@@ -267,7 +267,7 @@ typedef int work_queue_category_mode_t;
 
 /**
  * Queue statistics. Times are in microseconds. Transfer times and the workers' memory, disk and
- * GPUs are always 0. Most fields from `total_workers_connected` on are legacy aliases.
+ * GPUs are always 0. Most fields from `total_workers_connected` on are Work Queue's aliases.
  */
 struct work_queue_stats {
   int workers_connected;

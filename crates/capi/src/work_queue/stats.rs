@@ -12,7 +12,7 @@ use super::resources::{muster_rmsummary_create, rmsummary};
 use crate::text::{OwnedText, Text};
 
 /// Queue statistics. Times are in microseconds. Transfer times and the workers' memory, disk and
-/// GPUs are always 0. Most fields from `total_workers_connected` on are legacy aliases.
+/// GPUs are always 0. Most fields from `total_workers_connected` on are Work Queue's aliases.
 #[derive(Default, Deserialize)]
 #[repr(C)]
 pub struct work_queue_stats {

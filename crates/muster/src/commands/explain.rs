@@ -10,7 +10,7 @@ use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::task_set::TaskRange;
 use muster_proto::wire::ExplainSubject;
-use muster_proto::{Digest, Span, TaskId, os_text};
+use muster_proto::{Digest, Span, os_text};
 use muster_report::escape::escape_control;
 use muster_report::outcome::describe_failure;
 use muster_session::{Client, FileError};

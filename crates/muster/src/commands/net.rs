@@ -20,6 +20,7 @@ use muster_study::dirs;
 use muster_transport::certificates::clock_ahead_ms;
 use muster_transport::endpoint::{Carrier, DialError, Link, LinkKind, Proxy, ProxyError, dial};
 use muster_transport::frames::{LinkSide, exchange_hello};
+use muster_transport::identity::Credentials;
 use muster_transport::keys::JoinedHost;
 use muster_transport::route;
 use serde_json::json;
@@ -220,7 +221,7 @@ async fn check_path(
         }
     }
     steps.add("certificate", true, format!("{} of your federation", link.peer()));
-    measure(&link, steps).await;
+    measure(&link, &credentials, steps).await;
     check_clock(keys, address, steps).await;
     link.finish(CloseCode::Done).await;
     Ok(())
@@ -326,11 +327,12 @@ fn firewall_request(address: SocketAddr) -> String {
 }
 
 /// Checks the protocol version, and measures round-trip time, loss and packet size.
-async fn measure(link: &Link, steps: &mut Steps) {
-    let (mut send_stream, mut frames) = match exchange_hello(link, LinkSide::Dialer).await {
-        Ok(streams) => streams,
-        Err(error) => return steps.add("version", false, error.to_string()),
-    };
+async fn measure(link: &Link, credentials: &Credentials, steps: &mut Steps) {
+    let (mut send_stream, mut frames) =
+        match exchange_hello(link, LinkSide::Dialer, credentials).await {
+            Ok(streams) => streams,
+            Err(error) => return steps.add("version", false, error.to_string()),
+        };
     steps.add("version", true, format!("both speak version {}", muster_proto::wire::VERSIONS.1));
     if link.peer().role == Role::Catalog {
         return;

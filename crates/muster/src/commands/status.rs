@@ -59,6 +59,19 @@ pub struct StatusArgs {
 }
 
 pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
+    let result = print_status(args);
+    // A script that watches `problems` learns of a master or catalog of another release too.
+    if let Err(error) = &result
+        && error.exit_code() == ExitCode::VersionMismatch
+        && args.json
+        && args.tasks.is_none()
+    {
+        print(&format!("{}\n", status_json::refused_status(&error.to_string())))?;
+    }
+    result
+}
+
+fn print_status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
     let master = args.master.with_runs();
     if let Some(tasks) = &args.tasks {
         let format = match (args.json, args.csv) {

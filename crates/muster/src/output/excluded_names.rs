@@ -16,7 +16,7 @@ pub async fn warn_of_excluded(client: &Client, excluded: &[String]) {
         return;
     }
     let request = async { tokio::try_join!(client.workers(), client.status()) };
-    let Ok(Ok((Some(page), status))) = timeout(ANSWER_TIMEOUT, request).await else {
+    let Ok(Ok((page, status))) = timeout(ANSWER_TIMEOUT, request).await else {
         return;
     };
     if page.workers.is_empty() {

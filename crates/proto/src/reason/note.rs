@@ -129,6 +129,8 @@ pub enum NoteKind {
     SiteLate { site: String, wait: Span },
     /// Like `BudgetLow`, for a budget that counts the time of batch jobs.
     PaidBudgetLow { budget: crate::usage::Budget, used: Span, contact: Option<String> },
+    /// A peer of another wire version was refused a short time ago.
+    ReleaseMismatch(super::ReleaseMismatch),
 }
 
 /// The failures of one program at a host or site.
@@ -310,6 +312,7 @@ impl NoteKind {
             | NoteKind::LinkSilent { peer, .. }
             | NoteKind::LinkByTcp { peer }
             | NoteKind::LinkLossy { peer, .. }
+            | NoteKind::ReleaseMismatch(super::ReleaseMismatch { peer, .. })
             | NoteKind::CertificateRefused { peer, .. } => Some(peer),
             NoteKind::DiskStalled { worker, .. } => worker.as_ref(),
             _ => None,

@@ -96,6 +96,7 @@ enum LinkTrouble {
     /// The site's foreman is running, but cannot connect.
     NotReached,
     TunnelDown,
+    OtherRelease,
 }
 
 impl Sentence<Note> {
@@ -125,6 +126,7 @@ impl NoteKind {
             NoteKind::SiteLost { .. } => LinkTrouble::Lost,
             NoteKind::NotReached { .. } => LinkTrouble::NotReached,
             NoteKind::TunnelDown { .. } => LinkTrouble::TunnelDown,
+            NoteKind::ReleaseMismatch(_) => LinkTrouble::OtherRelease,
             _ => return None,
         })
     }
@@ -179,6 +181,8 @@ impl NoteKind {
                 .remedy("check that a daemon runs on the host with the federation's key"),
             NoteKind::CertificateRefused { .. } => warning("certificate_refused")
                 .remedy("see `muster key list`"),
+            NoteKind::ReleaseMismatch(mismatch) if mismatch.peer.role.is_person() => warning("release_mismatch"),
+            NoteKind::ReleaseMismatch(_) => fault("release_mismatch"),
             NoteKind::HostFails(_) => warning("host_fails"),
             NoteKind::ProjectHasTooFew { .. } => warning("resource_short"),
             NoteKind::OutlastsJob { .. } => warning("task_outlasts_job"),

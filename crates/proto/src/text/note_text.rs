@@ -29,6 +29,7 @@ impl Display for NoteKind {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
             NoteKind::Restarted(restart) => restart.fmt(f),
+            NoteKind::ReleaseMismatch(mismatch) => mismatch.fmt(f),
             NoteKind::ChildSilent { child, tasks: 0, .. } => write!(f, "{child} is silent"),
             NoteKind::ChildSilent { child, tasks, wait } => write!(
                 f,

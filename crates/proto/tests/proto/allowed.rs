@@ -64,7 +64,7 @@ fn senders(kind: FrameKind) -> &'static str {
         FrameKind::Drains => "mf  u  ",
         FrameKind::Cancelled => "m      ",
         FrameKind::Status => "mf  uso",
-        FrameKind::StatusReply => "mfw    ",
+        FrameKind::StatusReply => "mfwc   ",
         FrameKind::Explain => "mf  uso",
         FrameKind::ExplainReply => "mf     ",
         FrameKind::WriteData | FrameKind::FindData => "mf  us ",

@@ -21,7 +21,7 @@ from pathlib import Path
 
 from conftest import until
 
-#: The released differences, each with the front ends that have it.
+#: The documented differences, each with the front ends that have it.
 DIFFERENCES = {
     # errors/MU0507.md: a command is refused if two of its tasks declare the same output file.
     "accepts equal output files": {"map", "queue"},
@@ -111,7 +111,7 @@ def test_front_ends_give_the_same_files_warnings_and_records(sequence, lab, tmp_
 
 
 def expected_outcome(job, step, shell, front_end):
-    """Returns what the shell has produced, adjusted for the released differences."""
+    """Returns what the shell has produced, adjusted for the documented differences."""
     if front_end.refuses(step):
         inputs = {path: text for path, text in step.edits.items() if not path.startswith("../")}
         return Outcome(status=2, started=[], files=inputs, warnings={"refused"})

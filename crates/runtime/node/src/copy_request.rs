@@ -6,10 +6,12 @@ use std::net::SocketAddr;
 
 use muster_proto::Role;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
+use muster_proto::reason::ReleaseMismatch;
 use muster_proto::wire::copies::{self, CopyRefusal, CopyRequest, MESSAGE_BYTES_MAX, Reply};
 use muster_transfer::stream::{self, TransferError};
 use muster_transport::Backoff;
 use muster_transport::endpoint::{CloseReason, DialError, Link, LinkKind};
+use muster_transport::frames::{HelloError, LinkSide, exchange_hello};
 use muster_transport::identity::Credentials;
 use quinn::{RecvStream, SendStream};
 use serde::Serialize;
@@ -20,9 +22,9 @@ use serde::de::DeserializeOwned;
 pub enum CopyRequestError {
     #[error("the master cannot be reached: {0}")]
     Unreachable(DialError),
-    /// The master runs an earlier release, which does not support these requests.
-    #[error("the master runs an earlier release without standbys and backups; upgrade the master")]
-    EarlierRelease,
+    /// The master speaks another wire version. A daemon has already logged this.
+    #[error(transparent)]
+    OtherRelease(Box<ReleaseMismatch>),
     #[error("the master refuses: {0}")]
     Refused(CopyRefusal),
     /// The connection has ended, or the master has sent something unexpected.
@@ -32,7 +34,7 @@ pub enum CopyRequestError {
 
 impl Diagnostic for CopyRequestError {
     fn code(&self) -> &'static str {
-        "MU0210"
+        if let CopyRequestError::OtherRelease(mismatch) = self { mismatch.code() } else { "MU0210" }
     }
 
     fn exit_code(&self) -> ExitCode {
@@ -40,7 +42,7 @@ impl Diagnostic for CopyRequestError {
             CopyRequestError::Unreachable(_) | CopyRequestError::Interrupted(_) => {
                 ExitCode::Unreachable
             }
-            CopyRequestError::EarlierRelease => ExitCode::VersionMismatch,
+            CopyRequestError::OtherRelease(mismatch) => mismatch.exit_code(),
             CopyRequestError::Refused(_) => ExitCode::Failed,
         }
     }
@@ -64,21 +66,26 @@ pub async fn send_request(
     credentials: &Credentials,
     request: &CopyRequest,
 ) -> Result<AcceptedRequest, CopyRequestError> {
-    let dial_result =
-        Backoff::default().dial(address, credentials, LinkKind::Copies, &[Role::Master]).await;
-    let link = dial_result.map_err(|error| {
-        if matches!(
-            error,
-            DialError::Handshake {
-                reason: CloseReason::Refused { alert: NO_APPLICATION_PROTOCOL },
-                ..
-            }
-        ) {
-            CopyRequestError::EarlierRelease
-        } else {
-            CopyRequestError::Unreachable(error)
+    let backoff = Backoff::default();
+    let dial = |kind| backoff.dial(address, credentials, kind, &[Role::Master]);
+    let link = match dial(LinkKind::Copies).await {
+        // The master's release has another name for this protocol. The `Hello` of a control
+        // connection tells which release that is.
+        Err(DialError::Handshake {
+            reason: CloseReason::Refused { alert: NO_APPLICATION_PROTOCOL },
+            ..
+        }) => dial(LinkKind::Control).await,
+        dialled => dialled,
+    };
+    let link = link.map_err(CopyRequestError::Unreachable)?;
+    // Keep this stream open until the reply, because the master may still be writing to it.
+    let _hello = match exchange_hello(&link, LinkSide::Dialer, credentials).await {
+        Ok(streams) => streams,
+        Err(HelloError::Version(mismatch)) => return Err(CopyRequestError::OtherRelease(mismatch)),
+        Err(HelloError::TimedOut | HelloError::Ended(_) | HelloError::NotHello(_)) => {
+            return Err(TransferError::ConnectionLost.into());
         }
-    })?;
+    };
     let (mut send_stream, mut recv_stream) =
         link.open().await.map_err(|_| TransferError::ConnectionLost)?;
     write_message(&mut send_stream, request).await?;

@@ -1,5 +1,6 @@
 //! Process-wide warnings (notes) about problems that a master's state machine cannot see: a catalog
-//! without a quorum, and SSH tunnels that are down. The driver adds them to every status reply.
+//! without a quorum, SSH tunnels that are down, and peers of another release. The driver adds them
+//! to every status reply.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -8,7 +9,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use muster_host::runtime::housekeeping;
 use muster_host::runtime::stalls::Disk;
 use muster_proto::Span;
-use muster_proto::reason::NoteKind;
+use muster_proto::reason::{NoteKind, OmittedItems};
+use muster_transport::identity::Credentials;
 
 struct HostNotes {
     /// The names, such as project names, whose registration failed because the catalog has no
@@ -50,6 +52,19 @@ pub(crate) fn for_project(project: &str) -> Vec<NoteKind> {
     quorum.into_iter().chain(notes.tunnel_notes.iter().cloned()).collect()
 }
 
+/// Returns notes about the peers of another release that were refused.
+pub(crate) fn refusal_notes(credentials: &Credentials) -> Vec<NoteKind> {
+    let refused = credentials.refusals().list();
+    let omitted =
+        NoteKind::omitted(refused.len().saturating_sub(REFUSAL_NOTES_MAX), OmittedItems::LinkNotes);
+    refused
+        .into_iter()
+        .take(REFUSAL_NOTES_MAX)
+        .map(NoteKind::ReleaseMismatch)
+        .chain(omitted)
+        .collect()
+}
+
 fn lock_notes() -> MutexGuard<'static, HostNotes> {
     static NOTES: Mutex<HostNotes> = Mutex::new(HostNotes {
         without_quorum: BTreeSet::new(),
@@ -60,3 +75,5 @@ fn lock_notes() -> MutexGuard<'static, HostNotes> {
 }
 
 const TUNNEL_INTERVAL: Span = Span::secs(4);
+/// The maximum number of refused peers that a status names.
+const REFUSAL_NOTES_MAX: usize = 8;

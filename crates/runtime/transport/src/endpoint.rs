@@ -70,8 +70,8 @@ pub enum LinkKind {
     Bulk,
     /// A request for a certificate and its reply. Listeners answer it themselves.
     Certificates,
-    /// One replication request to a master, such as a mirror or backup. It uses up to two streams,
-    /// opened by the dialer.
+    /// One replication request to a master, such as a mirror or backup. The dialer opens one stream
+    /// for the `Hello` frames, and up to two for the request.
     Copies,
 }
 
@@ -85,7 +85,7 @@ impl LinkKind {
             LinkKind::Control => b"muster/1",
             LinkKind::Bulk => b"muster-bulk/4",
             LinkKind::Certificates => b"muster-certificates/1",
-            LinkKind::Copies => b"muster-copies/1",
+            LinkKind::Copies => b"muster-copies/2",
         }
     }
 }

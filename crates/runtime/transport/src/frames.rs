@@ -2,10 +2,12 @@
 //!
 //! The exchange refuses a peer that speaks another protocol version.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::Role;
+use muster_proto::reason::ReleaseMismatch;
 use muster_proto::wire::{
     self, CloseCode, Frame, FrameKind, HEADER_BYTES, Header, Hello, VERSIONS, WireError,
 };
@@ -13,7 +15,8 @@ use quinn::{ReadError, RecvStream, SendStream};
 use tokio::time::timeout;
 
 use crate::endpoint::{CloseReason, Link};
-use crate::identity::TrustedKeys;
+use crate::identity::{Credentials, TrustedKeys};
+use crate::route;
 
 /// Reads frames from one stream, buffering little more than the current frame.
 #[derive(Debug)]
@@ -123,22 +126,21 @@ pub enum HelloError {
     /// The peer's first frame was invalid or not a `Hello`.
     #[error("the peer's first message is not a Hello: {0}")]
     NotHello(String),
-    /// There is no protocol version that both sides speak.
-    #[error(
-        "the peer runs release {} with wire version {}, and this is release {} with wire version \
-         {}: upgrade the older side", .0.release, .0.newest, env!("CARGO_PKG_VERSION"), VERSIONS.1)]
-    Version(Hello),
+    /// The peer speaks another wire version. A daemon has already logged this.
+    #[error(transparent)]
+    Version(Box<ReleaseMismatch>),
 }
 
-/// Exchanges `Hello` frames over a new control connection. Closes the connection on failure.
+/// Exchanges `Hello` frames over a new connection. Closes the connection on failure.
 ///
 /// # Errors
 /// See [`HelloError`]. Takes at most `HELLO_TIMEOUT`.
 pub async fn exchange_hello(
     link: &Link,
     side: LinkSide,
+    credentials: &Credentials,
 ) -> Result<(SendStream, FrameReader), HelloError> {
-    let result = match timeout(HELLO_TIMEOUT, try_exchange(link, side)).await {
+    let result = match timeout(HELLO_TIMEOUT, try_exchange(link, side, credentials)).await {
         Ok(result) => result,
         Err(_) => Err(HelloError::TimedOut),
     };
@@ -156,6 +158,7 @@ pub async fn exchange_hello(
 async fn try_exchange(
     link: &Link,
     side: LinkSide,
+    credentials: &Credentials,
 ) -> Result<(SendStream, FrameReader), HelloError> {
     let (mut send_stream, recv_stream) = match side {
         LinkSide::Dialer => link.open().await?,
@@ -167,14 +170,14 @@ async fn try_exchange(
         return Err(link.closed().await.into());
     }
     match frames.next(link.peer().role).await {
-        Ok(Frame::Hello(peer_hello))
-            if peer_hello.newest < VERSIONS.0 || peer_hello.oldest > VERSIONS.1 =>
-        {
+        Ok(Frame::Hello(peer_hello)) if peer_hello.newest != VERSIONS.1 => {
+            let mismatch = record_refusal(link, side, peer_hello, credentials);
             // Give the peer time to read our `Hello` and detect the mismatch itself.
             timeout(CLOSE_TIMEOUT, link.closed()).await.ok();
-            Err(HelloError::Version(peer_hello))
+            Err(HelloError::Version(Box::new(mismatch)))
         }
         Ok(Frame::Hello(_)) => {
+            credentials.refusals().forget(link.peer());
             if let Some(trust) = encode_trust_frame(link.trusted())
                 && send_stream.write_all(&trust).await.is_err()
             {
@@ -188,6 +191,35 @@ async fn try_exchange(
             Err(HelloError::NotHello(error.to_string()))
         }
     }
+}
+
+/// Remembers a peer of another wire version. A daemon logs the peer's first attempt, whereas a
+/// command reports the error itself.
+fn record_refusal(
+    link: &Link,
+    side: LinkSide,
+    hello: Hello,
+    credentials: &Credentials,
+) -> ReleaseMismatch {
+    let remote = link.remote_address();
+    let mismatch = ReleaseMismatch {
+        peer: link.peer().clone(),
+        address: match side {
+            LinkSide::Dialer => {
+                route::describe(SocketAddr::new(remote.ip().to_canonical(), remote.port()))
+            }
+            LinkSide::Listener => remote.ip().to_canonical().to_string(),
+        },
+        release: hello.release,
+        wire_version: hello.newest,
+        own_role: credentials.peer().role,
+        own_release: env!("CARGO_PKG_VERSION").to_owned(),
+        own_wire_version: VERSIONS.1,
+    };
+    if credentials.refusals().record(&mismatch) && !mismatch.own_role.is_person() {
+        tracing::warn!("{mismatch}");
+    }
+    mismatch
 }
 
 /// Encodes a `Trust` frame. Returns `None` if there is no trust list.

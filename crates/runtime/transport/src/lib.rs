@@ -18,6 +18,7 @@
 //! # Where to change what
 //!
 //! - Who may connect: `identity.rs` and `endpoint/tls.rs`.
+//! - Peers of another release: `frames.rs` refuses them, and `refusals.rs` remembers them.
 //! - Revoked certificates: `identity/trusted_keys.rs`. `frames.rs` and `endpoint/trust_exchange.rs`
 //!   distribute the list.
 //! - Certificate renewal: `crates/proto/src/certificates/life_cycle.rs` decides when, and
@@ -35,6 +36,7 @@ pub mod frames;
 pub mod identity;
 pub mod keys;
 pub mod outbox;
+pub mod refusals;
 pub mod route;
 
 pub use backoff::Backoff;

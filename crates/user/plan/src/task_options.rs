@@ -399,8 +399,7 @@ fn relative_pattern(pattern: &str) -> String {
 /// Resets the settings that are ignored when deciding whether two tasks are the same. Task digests
 /// and deduplication keys are computed from the result.
 ///
-/// `prefers_bash` and `umask` are ignored so that tasks still match those from releases without
-/// these fields.
+/// `prefers_bash` and `umask` are ignored because stored keys do not include them.
 pub fn identity_of(template: &Template) -> Template {
     Template {
         exported: ExportedVariables::default(),

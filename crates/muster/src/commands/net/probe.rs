@@ -78,7 +78,7 @@ impl Probe {
     ) -> Result<Probe, ProbeFailure> {
         let link = dial(address, credentials, LinkKind::Control, &[role]).await;
         let link = link.map_err(ProbeFailure::other)?;
-        let hello = exchange_hello(&link, LinkSide::Dialer).await;
+        let hello = exchange_hello(&link, LinkSide::Dialer, credentials).await;
         if link.is_closed()
             && let CloseReason::Revoked(reason) = link.closed().await
         {

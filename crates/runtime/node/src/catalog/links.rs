@@ -11,10 +11,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use muster_catalog::{CatalogReplica, ReplicaInput};
+use muster_host::runtime::next_tick;
 use muster_host::tasks::Tasks;
 use muster_proto::catalog::raft::Message;
 use muster_proto::catalog::{Member, NodeId};
-use muster_proto::wire::{CatalogCancel, CatalogRequest, CloseCode, Frame, ReplicaHello};
+use muster_proto::reason::NoteKind;
+use muster_proto::wire::{
+    CatalogCancel, CatalogRequest, CloseCode, Frame, ReplicaHello, StatusReply,
+};
 use muster_proto::{Peer, Role, Span, Time};
 use muster_transport::Backoff;
 use muster_transport::endpoint::{Link, LinkKind, Listener};
@@ -24,6 +28,8 @@ use muster_transport::outbox::{self, LinkOutbox};
 use quinn::SendStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
+
+use crate::host_notes::refusal_notes;
 
 /// Identifies a client's link within this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -307,7 +313,8 @@ async fn exchange_replica_hello(
     node: NodeId,
 ) -> Option<(SendStream, FrameReader)> {
     let handshake = async {
-        let (mut send_stream, mut frames) = exchange_hello(link, LinkSide::Dialer).await.ok()?;
+        let (mut send_stream, mut frames) =
+            exchange_hello(link, LinkSide::Dialer, &context.credentials).await.ok()?;
         send_hello(&mut send_stream, context.own_id, node).await?;
         match frames.next(Role::Catalog).await {
             Ok(Frame::ReplicaHello(replica)) if replica.from == node => Some((send_stream, frames)),
@@ -338,7 +345,8 @@ pub(super) async fn accept_links(context: LinkContext, mut listener: Listener) {
 impl LinkContext {
     /// Handles an incoming link. The first frame shows whether the peer is a replica or a client.
     async fn handle_incoming(self, link: Link) {
-        let Ok((mut send_stream, mut frames)) = exchange_hello(&link, LinkSide::Listener).await
+        let Ok((mut send_stream, mut frames)) =
+            exchange_hello(&link, LinkSide::Listener, &self.credentials).await
         else {
             return;
         };
@@ -415,6 +423,15 @@ impl LinkContext {
         });
         let peer = link.peer().clone();
         let role = peer.role;
+        // A foreman is not told, because it would repeat the notes of its masters.
+        if role == Role::Master || role.is_person() {
+            // Send the first report at once, so that it arrives before any response.
+            let reported = report_refusals(&self.credentials, &outbox, &[]);
+            tasks.spawn(
+                "refusals",
+                keep_reporting(Arc::clone(&self.credentials), Arc::clone(&outbox), reported),
+            );
+        }
         let linked_event = CatalogLinkEvent::ClientLinked {
             client,
             peer,
@@ -443,6 +460,35 @@ impl LinkContext {
         self.events.send(CatalogLinkEvent::ClientLinkLost { client }).await.ok();
         outbox.close_after_peer(&link).await;
     }
+}
+
+/// Reports this replica's refusals to a client at each tick. `reported` is the last report.
+async fn keep_reporting(
+    credentials: Arc<Credentials>,
+    outbox: Arc<LinkOutbox>,
+    mut reported: Vec<NoteKind>,
+) {
+    loop {
+        next_tick().await;
+        reported = report_refusals(&credentials, &outbox, &reported);
+    }
+}
+
+/// Tells a client which peers this replica has refused because of their release, and returns the
+/// report. Sends nothing if both this report and the `previous` report are empty.
+fn report_refusals(
+    credentials: &Credentials,
+    outbox: &LinkOutbox,
+    previous: &[NoteKind],
+) -> Vec<NoteKind> {
+    let report = refusal_notes(credentials);
+    if !report.is_empty() || !previous.is_empty() {
+        let notes = report.iter().cloned().map(Into::into).collect();
+        // The next response closes the link if the outbox is full.
+        outbox.push(&StatusReply { notes, ..StatusReply::default() }.into()).ok();
+        outbox.flush();
+    }
+    report
 }
 
 fn next_link_number() -> u64 {

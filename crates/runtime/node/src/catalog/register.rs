@@ -78,6 +78,7 @@ pub async fn keep_registered(
             }
             // The lease has expired, so register again immediately.
             Err(CatalogError::Refused(Refusal::NotFound)) if was_registered => continue,
+            Err(CatalogError::OtherRelease(_)) => RETRY_PAUSE,
             Err(error) => {
                 if logged_error.as_ref() != Some(&error) {
                     tracing::warn!(%name, why = %error, "cannot register with the catalog; trying again");

@@ -29,7 +29,8 @@ pub async fn watch_items(client: CatalogClient, kind: KeyKind, items: watch::Sen
         if matches!(error, CatalogError::Compacted { .. }) {
             continue;
         }
-        if logged_error.as_ref() != Some(&error) {
+        if logged_error.as_ref() != Some(&error) && !matches!(error, CatalogError::OtherRelease(_))
+        {
             tracing::warn!(why = %error, "the catalog cannot be reached; using its last known state");
             logged_error = Some(error);
             backoff = Backoff::default();

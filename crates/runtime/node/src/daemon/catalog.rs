@@ -229,7 +229,7 @@ async fn join_catalog(client: CatalogClient, this_member: Member) {
                 tracing::info!("this replica is a member of the catalog");
                 return;
             }
-            Ok(JoinStep::Progressed) => logged_error = None,
+            Ok(JoinStep::Progressed) | Err(CatalogError::OtherRelease(_)) => logged_error = None,
             Err(error) => {
                 if logged_error.as_ref() != Some(&error) {
                     tracing::info!(why = %error, "not yet a member of the catalog; trying again");

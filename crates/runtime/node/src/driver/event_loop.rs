@@ -554,7 +554,7 @@ where
                 self.mirror_feed.as_ref().map(|feed| feed.excluding_sites(self.clock.now()));
             status::add_missing_sites(reply, &self.addresses, excluding_sites.unwrap_or_default());
             status::add_certificates(reply, &self.credentials);
-            status::add_host_notes(reply, self.credentials.peer());
+            status::add_host_notes(reply, &self.credentials);
             status::fill_status(
                 reply,
                 &self.links,

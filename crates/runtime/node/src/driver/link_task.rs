@@ -109,6 +109,7 @@ pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Accepto
                     let peer = link.peer().clone();
                     if let Err(error) =
                         context.run_control_link(link, LinkSide::Listener, relation, None).await
+                        && !matches!(error, HelloError::Version(_))
                     {
                         tracing::warn!(
                             %peer,
@@ -196,7 +197,7 @@ impl LinkContext {
             },
             Relation::Parent | Relation::User => None,
         };
-        let handshake = exchange_hello(&link, side).await;
+        let handshake = exchange_hello(&link, side, &self.credentials).await;
         if let Err(HelloError::Ended(CloseReason::Closed(CloseCode::NameTaken))) = &handshake
             && self.credentials.peer().role == Role::Worker
         {

@@ -19,7 +19,7 @@ use muster_transport::backoff::{BACKOFF_MAX, Backoff};
 use muster_transport::catalog::addresses::resolve;
 use muster_transport::catalog::find_project::find_project;
 use muster_transport::endpoint::{Carrier, Link, LinkKind, answers_by_udp};
-use muster_transport::frames::LinkSide;
+use muster_transport::frames::{HelloError, LinkSide};
 use muster_transport::identity::Credentials;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -122,11 +122,11 @@ async fn maintain_link(
                 project = (link.peer().role == Role::Master).then(|| link.peer().name.clone());
                 rules.use_link(&mut context, link, &parent, address, &mut target).await
             }
-            Err(error) => Some(error.to_string()),
+            Err(error) => Some(ParentError::Other(error.to_string())),
         };
         match error {
             // Log only when the error changes, because a parent may be unreachable for days.
-            Some(error) if error != last_error => {
+            Some(ParentError::Other(error)) if error != last_error => {
                 tracing::warn!(address = %muster_transport::route::describe(address), link_state = %link_state, why = %error, "cannot reach a parent; trying again");
                 last_error = error;
                 address_index += 1;
@@ -146,6 +146,13 @@ async fn maintain_link(
         };
         timeout(backoff.next_wait(), change_or_shutdown).await.ok();
     }
+}
+
+/// The reason why a link to a parent failed before its first message.
+enum ParentError {
+    /// The parent speaks another wire version, which the exchange of `Hello` has logged.
+    OtherRelease,
+    Other(String),
 }
 
 /// Resolves an unreachable parent's host name again. Leaves `addresses` unchanged if the lookup
@@ -195,7 +202,7 @@ impl LinkRules {
     /// Serves a new link until it closes. The link is closed at once if the peer is not the
     /// expected parent, is excluded by the site's rules, or is already connected.
     ///
-    /// Returns an error message if the link failed before its first message.
+    /// Returns an error if the link failed before its first message.
     async fn use_link(
         &self,
         context: &mut LinkContext,
@@ -203,12 +210,14 @@ impl LinkRules {
         parent: &Parent,
         address: SocketAddr,
         target: &mut watch::Receiver<Option<Parent>>,
-    ) -> Option<String> {
+    ) -> Option<ParentError> {
         let peer = link.peer().clone();
         let is_unexpected = parent.peer.as_ref().is_some_and(|wanted| *wanted != peer);
         if is_unexpected {
             link.close(CloseCode::Done);
-            return Some(format!("an unexpected peer, {peer}, answers at this address"));
+            return Some(ParentError::Other(format!(
+                "an unexpected peer, {peer}, answers at this address"
+            )));
         }
         if !self.project_rules.borrow().allow(&peer) {
             link.close(CloseCode::Done);
@@ -220,7 +229,7 @@ impl LinkRules {
                 Ok(()) = target.changed() => {}
                 _ = context.shutting_down.wait_for(|is_set| *is_set) => {}
             }
-            return Some(format!("the rules of this site exclude {peer}"));
+            return Some(ParentError::Other(format!("the rules of this site exclude {peer}")));
         }
         if self.connected_parents.borrow().contains(&peer) {
             // The parent is already connected at another address, so wait until that link ends. If
@@ -256,7 +265,7 @@ impl LinkRules {
         parent: &Parent,
         address: SocketAddr,
         target: watch::Receiver<Option<Parent>>,
-    ) -> Option<String> {
+    ) -> Option<ParentError> {
         let tcp_link = (link.carrier() == Carrier::Tcp).then(|| link.clone());
         let moved = close_when_moved(context, link.clone(), address, target.clone());
         let unwanted = close_when_unwanted(link.clone(), target, self.closes_unwanted);
@@ -265,7 +274,13 @@ impl LinkRules {
         let parent = Some((parent, address));
         let control = context.run_control_link(link, LinkSide::Dialer, Relation::Parent, parent);
         let (result, (), (), (), ()) = tokio::join!(control, unwanted, moved, excluded, udp_probe);
-        result.err().map(|error| error.to_string())
+        result.err().map(|error| {
+            if let HelloError::Version(_) = error {
+                ParentError::OtherRelease
+            } else {
+                ParentError::Other(error.to_string())
+            }
+        })
     }
 }
 

@@ -152,11 +152,12 @@ fn rss_bytes() -> u64 {
 
 /// Adds notes about this host's problems. They go at the front, because a parent forwards only the
 /// first few notes.
-pub(super) fn add_host_notes(reply: &mut StatusReply, this_peer: &Peer) {
+pub(super) fn add_host_notes(reply: &mut StatusReply, credentials: &Credentials) {
     let notes = stalls::stalled_disks()
         .into_iter()
         .map(|disk| NoteKind::DiskStalled { worker: None, disk })
-        .chain(crate::host_notes::for_project(&this_peer.name));
+        .chain(crate::host_notes::for_project(&credentials.peer().name))
+        .chain(crate::host_notes::refusal_notes(credentials));
     reply.notes.splice(..0, notes.map(Sentence::from));
 }
 

@@ -242,8 +242,10 @@ async fn a_peer_that_violates_the_protocol_is_closed_and_others_are_not() {
 async fn incompatible_versions_are_refused() {
     let world = World::new();
     let mut master = world.master();
-    // `VERSIONS` is (oldest, newest) supported. The ranges are those of 0.7.0 and of a later release.
-    for (oldest, newest) in [(1, 13), (VERSIONS.1 + 1, VERSIONS.1 + 6)] {
+    // An older peer, a newer peer, and a newer peer that also offers this version.
+    for (oldest, newest) in
+        [(1, VERSIONS.1 - 1), (VERSIONS.1 + 1, VERSIONS.1 + 6), (1, VERSIONS.1 + 1)]
+    {
         let link = world.dial(Role::Worker, "w", &master, LinkKind::Control).await;
         let (mut sending, _receiving) = link.open().await.expect("a stream");
         let release = "another".to_owned();

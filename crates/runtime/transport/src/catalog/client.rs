@@ -17,6 +17,7 @@ use muster_proto::catalog::{
 };
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_proto::limits::{ASK_WAIT_MAX, PAGE_ITEMS_MAX};
+use muster_proto::reason::ReleaseMismatch;
 use muster_proto::wire::CatalogOperation;
 use muster_proto::{Span, Time};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -58,6 +59,10 @@ pub enum CatalogError {
     /// No replica was reached; nothing was changed.
     #[error("no catalog can be reached: {0}")]
     Unreachable(String),
+    /// A replica, or the master that was looked up, speaks another wire version. A daemon has
+    /// already logged this.
+    #[error(transparent)]
+    OtherRelease(Box<ReleaseMismatch>),
     /// No majority of replicas was reached; nothing was changed.
     #[error("no quorum: too few replicas of the catalog reach each other")]
     NoQuorum,
@@ -87,6 +92,7 @@ impl Diagnostic for CatalogError {
     fn code(&self) -> &'static str {
         match self {
             CatalogError::Unreachable(_) => "MU0702",
+            CatalogError::OtherRelease(mismatch) => mismatch.code(),
             CatalogError::NoQuorum => "MU0703",
             CatalogError::Busy => "MU0704",
             CatalogError::OutcomeUnknown => "MU0705",
@@ -100,7 +106,13 @@ impl Diagnostic for CatalogError {
     /// Uses a separate exit code for an unknown outcome, so that scripts can detect a change that
     /// may have been applied.
     fn exit_code(&self) -> ExitCode {
-        if *self == CatalogError::OutcomeUnknown { ExitCode::Unreachable } else { ExitCode::Failed }
+        if let CatalogError::OtherRelease(mismatch) = self {
+            mismatch.exit_code()
+        } else if *self == CatalogError::OutcomeUnknown {
+            ExitCode::Unreachable
+        } else {
+            ExitCode::Failed
+        }
     }
 }
 
@@ -307,7 +319,7 @@ impl CatalogClient {
             Ok(Response::Changes { changes, revision }) => Ok((changes, revision)),
             Ok(response) => Err(unexpected_response(&response)),
             Err(RequestLost::Sent) => Ok((Vec::new(), since)),
-            Err(RequestLost::NotSent(error)) => Err(CatalogError::Unreachable(error)),
+            Err(RequestLost::NotSent(error)) => Err(error),
         }
     }
 
@@ -426,7 +438,7 @@ impl CatalogClient {
                     // Keep reporting `NoQuorum`: an earlier attempt reached a replica, and this
                     // attempt only timed out while dialling the next replica.
                     Err(RequestLost::NotSent(_)) if lacks_quorum => CatalogError::NoQuorum,
-                    Err(RequestLost::NotSent(error)) => CatalogError::Unreachable(error),
+                    Err(RequestLost::NotSent(error)) => error,
                 };
                 lacks_quorum = error == CatalogError::NoQuorum;
                 if may_be_applied && !may_retry {
@@ -448,7 +460,8 @@ impl CatalogClient {
         deadline: Time,
     ) -> Result<Response, RequestLost> {
         let (reply, reply_receiver) = oneshot::channel();
-        let closed_error = || RequestLost::NotSent("the client is closed".to_owned());
+        let closed_error =
+            || RequestLost::NotSent(CatalogError::Unreachable("the client is closed".to_owned()));
         let request = PendingRequest { operation, deadline, reply };
         self.requests.send(request).await.map_err(|_| closed_error())?;
         reply_receiver.await.unwrap_or_else(|_| Err(closed_error()))

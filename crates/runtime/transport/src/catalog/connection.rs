@@ -14,14 +14,16 @@ use std::time::Duration;
 use muster_proto::catalog::{
     Filter, Freshness, KeyKind, Pattern, Query, RequestError, Response, Value,
 };
+use muster_proto::reason::NoteKind;
 use muster_proto::wire::{
-    Addresses, CatalogCancel, CatalogOperation, CatalogRequest, CloseCode, Frame,
+    Addresses, CatalogCancel, CatalogOperation, CatalogRequest, CloseCode, Frame, StatusReply,
 };
 use muster_proto::{Peer, Role, Span, Time};
 use quinn::SendStream;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, sleep_until, timeout};
 
+use super::CatalogError;
 use super::addresses::resolve;
 use super::seen_members;
 use crate::Backoff;
@@ -48,8 +50,8 @@ pub(super) struct PendingRequest {
 pub(super) enum RequestLost {
     /// The request was sent and may have been executed.
     Sent,
-    /// No replica was reached. Contains the last error.
-    NotSent(String),
+    /// No replica has accepted the connection.
+    NotSent(CatalogError),
 }
 
 /// Information that the connection learns from the replica, shared by all clones of the client.
@@ -344,6 +346,7 @@ impl ClientConnection {
                         }
                     }
                     Ok(Frame::Addresses(told)) => self.learn_addresses(&told, round_trip),
+                    Ok(Frame::StatusReply(status)) => self.learn_refusals(&status),
                     Ok(_) | Err(_) => {
                         self.last_error = "the connection to the catalog ended".to_owned();
                         return ConnectionClosed::ConnectionLost;
@@ -374,6 +377,17 @@ impl ClientConnection {
             .round_trip
             .send_replace(round_trip + quorum_latency.min(ROUND_TRIP_MAX));
         self.connection_info.seen_from.send_replace(addresses.seen_from.parse().ok());
+    }
+
+    /// Records which peers the replica has refused because of their release.
+    fn learn_refusals(&self, status: &StatusReply) {
+        let mut report = Vec::new();
+        for note in status.notes.iter().filter_map(|note| note.typed()) {
+            if let NoteKind::ReleaseMismatch(mismatch) = &note.kind {
+                report.push(mismatch.clone());
+            }
+        }
+        self.credentials.refusals().set_catalog_report(report);
     }
 
     /// Requests the member list if this client tracks it.
@@ -516,18 +530,28 @@ impl ClientConnection {
         self.unsent = waiting;
         self.unsent.retain(|request| !request.reply.is_closed());
         for request in expired {
-            request.reply.send(Err(RequestLost::NotSent(self.last_error.clone()))).ok();
+            request.reply.send(Err(RequestLost::NotSent(self.connection_error()))).ok();
+        }
+    }
+
+    /// Returns why there is no connection. A replica of another release explains more than
+    /// `last_error`, which each round of dials overwrites.
+    fn connection_error(&self) -> CatalogError {
+        let mut refused = self.credentials.refusals().list().into_iter();
+        match refused.find(|mismatch| mismatch.peer.role == Role::Catalog) {
+            Some(mismatch) => CatalogError::OtherRelease(Box::new(mismatch)),
+            None => CatalogError::Unreachable(self.last_error.clone()),
         }
     }
 }
 
-pub async fn connect_to(
+async fn connect_to(
     address: SocketAddr,
     credentials: &Credentials,
 ) -> Result<(Link, (SendStream, FrameReader)), String> {
     let dialled = dial(address, credentials, LinkKind::Control, &[Role::Catalog]);
     let link = dialled.await.map_err(|error| error.to_string())?;
-    let streams = exchange_hello(&link, LinkSide::Dialer).await;
+    let streams = exchange_hello(&link, LinkSide::Dialer, credentials).await;
     let streams = streams.map_err(|error| error.to_string())?;
     Ok((link, streams))
 }

@@ -137,7 +137,7 @@ pub(super) struct StreamLimits {
 pub(super) fn streams_from_dialer(kind: LinkKind) -> StreamLimits {
     match kind {
         LinkKind::Control | LinkKind::Certificates => streams(1, 0),
-        LinkKind::Copies => streams(2, 0),
+        LinkKind::Copies => streams(3, 0),
         LinkKind::Bulk => streams(BULK_STREAMS, 0),
     }
 }

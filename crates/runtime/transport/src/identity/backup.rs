@@ -23,8 +23,7 @@ struct Backup {
     members: BTreeMap<String, String>,
     /// The hash of `key`, `trust` and `members`.
     check: String,
-    /// The caller's description of the deployment (its sites), and the hash of that text. Earlier
-    /// releases ignore this field.
+    /// The caller's description of the deployment (its sites), and the hash of that text.
     #[serde(default)]
     deployment: Option<(String, String)>,
 }

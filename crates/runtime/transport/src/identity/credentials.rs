@@ -29,6 +29,7 @@ use super::sources::Sources;
 use super::trusted_keys::TrustedKeys;
 use super::{Authority, CertificateError, IdentityError, SUBJECT_PREFIX, peer_of, self_signed};
 use crate::endpoint::tls;
+use crate::refusals::Refusals;
 use muster_host::clock::wall_ms;
 use muster_host::runtime;
 
@@ -48,6 +49,7 @@ struct Inner {
     trusted: Arc<TrustedKeys>,
     /// Where the certificate is saved, and how it is renewed.
     sources: Mutex<Sources>,
+    refusals: Refusals,
 }
 
 /// A certificate and its key.
@@ -132,6 +134,7 @@ impl Credentials {
             certificate: RwLock::new(Arc::new(certificate)),
             trusted,
             sources: Mutex::default(),
+            refusals: Refusals::default(),
         };
         Credentials { peer, federation, inner: Arc::new(inner) }
     }
@@ -209,6 +212,11 @@ impl Credentials {
     /// Returns whether these credentials use a site's shared worker certificate.
     pub fn is_shared(&self) -> bool {
         self.current_certificate().is_shared
+    }
+
+    /// Returns the peers of another release that this process has refused.
+    pub fn refusals(&self) -> &Refusals {
+        &self.inner.refusals
     }
 
     /// Returns a copy of a site's shared worker credentials that identifies the worker `name`.

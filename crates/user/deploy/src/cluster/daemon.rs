@@ -10,15 +10,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use muster_node::daemon::CATALOG_PORT;
-use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_session::connect::find_master::state_dir_here;
 use muster_session::connect::{joined, site_keys};
-use muster_store::{DirLock, LockError, LockHolder};
+use muster_store::{DirLock, LockError};
 use muster_study::dirs;
 use muster_transport::catalog::addresses::wildcard_address;
 use muster_transport::identity::Credentials;
-use rustix::process::{Pid, Signal, kill_process};
 
 use super::ClusterError;
 use crate::defaults::{FOREMAN_PORT, MASTER_PORT};
@@ -28,7 +26,6 @@ use crate::services::definition::{self, OtherHost, ServiceDefinition, ServiceLoc
 use crate::services::own_catalog::{self, CATALOG_SERVICE};
 use crate::services::{self, Manager};
 use crate::step::{ServiceChange, Started, Step};
-use crate::waiting::wait_for;
 
 /// A daemon that may or may not be installed.
 pub struct Daemon {

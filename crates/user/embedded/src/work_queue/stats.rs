@@ -34,7 +34,7 @@ impl Stats {
         self.0.get(name).copied().unwrap_or(0)
     }
 
-    /// Returns all fields as JSON, including their legacy aliases.
+    /// Returns all fields as JSON, including Work Queue's aliases.
     pub fn to_json(&self) -> Value {
         let mut fields = self.fields();
         fields.extend(ALIASES.map(|(alias, name)| (alias.to_owned(), self.get(name).into())));
@@ -179,7 +179,7 @@ pub(super) const FIELDS: &str = "workers_connected workers_init workers_idle wor
     total_cores total_memory total_disk total_gpus committed_cores committed_memory committed_disk committed_gpus \
     max_cores max_memory max_disk max_gpus min_cores min_memory min_disk min_gpus manager_load";
 
-/// Pairs of legacy field name and current name.
+/// Pairs of one of Work Queue's aliases and the field's name.
 const ALIASES: [(&str, &str); 28] = [
     ("total_workers_connected", "workers_connected"),
     ("total_workers_joined", "workers_joined"),

@@ -156,7 +156,10 @@ impl MasterLocation {
         let Some(host) = joined::host(self.keys.as_deref()) else {
             // Ask the catalog, because a standby on another host may have taken over.
             let found = match joined::catalog(self.keys.as_deref()) {
-                Some(catalog) => find_in_catalog(catalog, &name, credentials).await.ok().flatten(),
+                Some(catalog) => match find_in_catalog(catalog, &name, credentials).await {
+                    Err(error @ CatalogError::OtherRelease(_)) => return Err(error.into()),
+                    found => found.ok().flatten(),
+                },
                 None => None,
             };
             return Ok(found.ok_or(NoMaster::NotRunning { name })?);
@@ -323,7 +326,16 @@ pub(super) async fn find_in_catalog_within(
     let client = catalog::CatalogClient::new(catalog, Arc::clone(credentials));
     let found = catalog::find_project::find_project(&client, project, timeout).await;
     client.close().await;
-    Ok(addresses::first_that_answers(&found?, credentials, &[Role::Master]).await)
+    let found = found?;
+    // The project may be missing because the catalog refuses its master.
+    let mut refused = credentials.refusals().list().into_iter();
+    if found.is_empty()
+        && let Some(master) =
+            refused.find(|entry| entry.peer.role == Role::Master && entry.peer.name == project)
+    {
+        return Err(CatalogError::OtherRelease(Box::new(master)));
+    }
+    Ok(addresses::first_that_answers(&found, credentials, &[Role::Master]).await)
 }
 
 /// Returns the address in the registration file of `project`, or `None` if there is no such file.

@@ -154,7 +154,7 @@ pub(crate) async fn find(
 /// invited.
 async fn learn_catalog(master: SocketAddr, credentials: &Credentials) -> Option<()> {
     let link = dial(master, credentials, LinkKind::Control, &[Role::Master]).await.ok()?;
-    let (_sending, mut frames) = exchange_hello(&link, LinkSide::Dialer).await.ok()?;
+    let (_sending, mut frames) = exchange_hello(&link, LinkSide::Dialer, credentials).await.ok()?;
     loop {
         if let Frame::Addresses(announcement) = frames.next(Role::Master).await.ok()? {
             KnownReplicas::learn(credentials, &announcement.catalog);

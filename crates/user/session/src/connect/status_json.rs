@@ -76,6 +76,13 @@ pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
     })
 }
 
+/// Returns what remains of a status if the master or the catalog runs another release: one
+/// problem, which `text` describes.
+pub fn refused_status(text: &str) -> Value {
+    let problem = json!({"kind": "release_mismatch", "site": null, "text": text});
+    json!({"schema": "muster.status/1", "problems": [problem]})
+}
+
 fn workers_by_protection(status: &StatusReply) -> std::collections::BTreeMap<&'static str, u64> {
     let mut sums = std::collections::BTreeMap::new();
     for (protection, workers) in &status.protection {

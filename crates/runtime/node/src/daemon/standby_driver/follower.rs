@@ -102,7 +102,9 @@ impl Follower {
                 None => MirrorError::NoPrimary,
             };
             let message = error.to_string();
-            if message != logged_error || matches!(error, MirrorError::Ended) {
+            let is_logged = message == logged_error
+                || matches!(error, MirrorError::Request(CopyRequestError::OtherRelease(_)));
+            if !is_logged || matches!(error, MirrorError::Ended) {
                 tracing::warn!(why = %message,
                     "not connected to a primary; this master takes over if the catalog lists it \
                      as the primary or as an in-sync standby, and otherwise needs --take-over"

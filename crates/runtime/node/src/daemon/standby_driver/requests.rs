@@ -22,6 +22,7 @@ use muster_standby::PrimaryInput;
 use muster_transfer::stream::{self, TransferError};
 use muster_transport::catalog::addresses::resolve;
 use muster_transport::endpoint::{Link, LinkKind, dial};
+use muster_transport::frames::{LinkSide, exchange_hello};
 use muster_transport::keys::Keys;
 use quinn::{RecvStream, SendStream};
 use tokio::sync::{mpsc, oneshot};
@@ -64,8 +65,11 @@ impl From<TransferError> for Failure {
 
 impl Connection {
     async fn serve(self) {
-        if let Ok(Ok((mut send_stream, mut recv_stream))) =
-            timeout(PEER_TIMEOUT, self.link.accept()).await
+        // Keep this stream open, because the peer may still be writing to it.
+        let hello = exchange_hello(&self.link, LinkSide::Listener, &self.context.credentials).await;
+        if hello.is_ok()
+            && let Ok(Ok((mut send_stream, mut recv_stream))) =
+                timeout(PEER_TIMEOUT, self.link.accept()).await
         {
             let result = tokio::select! {
                 result = self.answer(&mut send_stream, &mut recv_stream) => result,

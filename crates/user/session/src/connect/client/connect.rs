@@ -43,7 +43,7 @@ pub(super) async fn connect(
     first_attempt: FirstAttempt,
 ) -> Result<Connection, ClientError> {
     let (known_delay, look_up_delay) = match first_attempt {
-        FirstAttempt::Link(address, link) => match handshake(address, link).await? {
+        FirstAttempt::Link(address, link) => match handshake(options, address, link).await? {
             Ok(connection) => return Ok(connection),
             Err(_) => (Duration::ZERO, LOOK_UP_DELAY),
         },
@@ -60,7 +60,7 @@ pub(super) async fn connect(
         let mut delay = look_up_delay;
         loop {
             let (address, link) = master.dial_moved(delay).await;
-            if let Ok(connection) = handshake(address, link).await? {
+            if let Ok(connection) = handshake(options, address, link).await? {
                 return Ok(connection);
             }
             delay = LOOK_UP_DELAY;
@@ -87,7 +87,7 @@ async fn connect_to_known(
         {
             Ok(link) => {
                 check_project(options, address, &link)?;
-                match handshake(address, link).await? {
+                match handshake(options, address, link).await? {
                     Ok(connection) => return Ok(connection),
                     Err(error) => error,
                 }
@@ -101,14 +101,13 @@ async fn connect_to_known(
 
 /// Exchanges `Hello` frames. The outer error is permanent; the inner error can be retried.
 async fn handshake(
+    options: &ClientOptions,
     address: SocketAddr,
     link: Link,
 ) -> Result<Result<Connection, DialError>, ClientError> {
-    match exchange_hello(&link, LinkSide::Dialer).await {
+    match exchange_hello(&link, LinkSide::Dialer, &options.credentials).await {
         Ok((sending, frames)) => Ok(Ok(Connection { address, link, sending, frames })),
-        Err(error @ HelloError::Version(_)) => {
-            Err(ClientError::Version { address, mismatch: error.to_string() })
-        }
+        Err(HelloError::Version(mismatch)) => Err(ClientError::OtherRelease(mismatch)),
         Err(HelloError::Ended(reason)) => {
             check_close_reason(address, reason.clone())?;
             Ok(Err(DialError::Handshake { address, reason }))
@@ -139,12 +138,10 @@ pub(super) fn check_close_reason(
     reason: CloseReason,
 ) -> Result<(), ClientError> {
     match reason {
-        CloseReason::Closed(CloseCode::Version) => {
-            Err(ClientError::Version { address, mismatch: "upgrade the older side".to_owned() })
-        }
         CloseReason::NotValidToday(_) => Err(ClientError::NotValidToday { address }),
         CloseReason::Closed(
             CloseCode::WrongRole
+            | CloseCode::Version
             | CloseCode::Alien
             | CloseCode::Protocol
             | CloseCode::Revoked

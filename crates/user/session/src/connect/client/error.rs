@@ -56,9 +56,9 @@ pub enum ClientError {
          federation for an invitation with another role"
     )]
     NotAllowed(Peer),
-    /// Master and client share no version of the protocol.
-    #[error("the master at {address} has an incompatible release: {mismatch}")]
-    Version { address: SocketAddr, mismatch: String },
+    /// The master speaks another wire version.
+    #[error(transparent)]
+    OtherRelease(Box<muster_proto::reason::ReleaseMismatch>),
     /// The master refused the tasks.
     #[error("the master refused the tasks: {0}")]
     SubmitRefused(SubmitRefusal),
@@ -115,7 +115,7 @@ impl Diagnostic for ClientError {
             ClientError::NotValidToday { .. } => "MU0315",
             ClientError::OtherProject { .. } => "MU0316",
             ClientError::NotAllowed(_) => "MU0317",
-            ClientError::Version { .. } => "MU0303",
+            ClientError::OtherRelease(mismatch) => mismatch.code(),
             ClientError::NotWritable { .. } => "MU0321",
             ClientError::SubmitRefused(_) => "MU0304",
             ClientError::TasksLost { .. } => "MU0319",
@@ -134,7 +134,7 @@ impl Diagnostic for ClientError {
             | ClientError::Refused { .. }
             | ClientError::NotValidToday { .. }
             | ClientError::OtherProject { .. } => ExitCode::Unreachable,
-            ClientError::Version { .. } => ExitCode::VersionMismatch,
+            ClientError::OtherRelease(mismatch) => mismatch.exit_code(),
             ClientError::SubmitRefused(_)
             | ClientError::NotWritable { .. }
             | ClientError::TasksLost { .. }
