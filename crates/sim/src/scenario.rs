@@ -24,10 +24,10 @@ mod parse;
 mod quantity;
 mod rows;
 mod shipped;
-mod suggestions;
-mod table_reader;
+mod tables;
 mod totals;
 mod validate;
+mod values;
 mod work_keys;
 
 use std::borrow::Cow;
@@ -395,7 +395,8 @@ pub struct OnDemandSpec {
 }
 
 /// The kind of a batch system.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum PoolKind {
     /// A cluster under Sun Grid Engine.
     Sge,
@@ -407,17 +408,6 @@ pub enum PoolKind {
     Cloud,
     /// Machines of volunteers.
     Volunteer,
-}
-
-impl PoolKind {
-    /// Every kind with its name in scenarios.
-    pub const ALL: [(PoolKind, &'static str); 5] = [
-        (PoolKind::Sge, "sge"),
-        (PoolKind::Slurm, "slurm"),
-        (PoolKind::Condor, "condor"),
-        (PoolKind::Cloud, "cloud"),
-        (PoolKind::Volunteer, "volunteer"),
-    ];
 }
 
 /// The distribution of the machines' speeds.
@@ -485,10 +475,8 @@ pub struct DiskSpec {
 }
 
 impl DiskSpec {
-    /// Returns the default fsync time of 0.28 ms, the median that was measured for a small append.
-    fn fsync() -> Dist {
-        Dist::Fixed(Duration(Span(280)))
-    }
+    /// The default fsync time of 0.28 ms, the median that was measured for a small append.
+    const FSYNC: Dist = Dist::Fixed(Duration(Span(280)));
 }
 
 impl Default for LinkSpec {

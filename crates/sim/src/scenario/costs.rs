@@ -4,8 +4,7 @@
 use muster_proto::Span;
 use serde::Serialize;
 
-use super::parse::InvalidScenario;
-use super::table_reader::TableReader;
+use super::tables::CostsTable;
 
 /// The CPU and disk costs of a master or foreman, as measured by `muster bench scale`. Each `Span`
 /// is in microseconds.
@@ -66,32 +65,23 @@ impl Costs {
             self.disk_bytes_per_s
         )
     }
+}
 
-    /// Reads `costs`, which is either the word `measured` or a table that overrides the measured
-    /// values.
-    pub(super) fn read(keys: &mut TableReader<'_, '_>) -> Result<Option<Costs>, InvalidScenario> {
-        if !keys.has("costs") {
-            return Ok(None);
+impl From<CostsTable> for Costs {
+    /// Uses the measured value for each key that the table omits.
+    fn from(table: CostsTable) -> Self {
+        let measured = Costs::MEASURED;
+        Self {
+            handshake: table.handshake.map_or(measured.handshake, |time| time.0),
+            connection: table.connection.map_or(measured.connection, |time| time.0),
+            wake_up: table.wake_up.map_or(measured.wake_up, |time| time.0),
+            message: table.message.map_or(measured.message, |time| time.0),
+            task: table.task.map_or(measured.task, |time| time.0),
+            file: table.file.map_or(measured.file, |time| time.0),
+            transfer_bytes_per_s: table
+                .transfer_rate
+                .map_or(measured.transfer_bytes_per_s, |rate| rate.0),
+            disk_bytes_per_s: table.disk_rate.map_or(measured.disk_bytes_per_s, |rate| rate.0),
         }
-        let mut keys = keys.table_or_word("costs", Some("measured"))?;
-        let default = Costs::MEASURED;
-        let mut time = |key, default| {
-            Ok::<_, InvalidScenario>(keys.duration(key)?.map_or(default, |duration| duration.0))
-        };
-        let costs = Costs {
-            handshake: time("handshake", default.handshake)?,
-            connection: time("connection", default.connection)?,
-            wake_up: time("wake_up", default.wake_up)?,
-            message: time("message", default.message)?,
-            task: time("task", default.task)?,
-            file: time("file", default.file)?,
-            transfer_bytes_per_s: keys
-                .rate("transfer_rate")?
-                .map_or(default.transfer_bytes_per_s, |rate| rate.0),
-            disk_bytes_per_s: keys
-                .rate("disk_rate")?
-                .map_or(default.disk_bytes_per_s, |rate| rate.0),
-        };
-        keys.finish().map(|()| Some(costs))
     }
 }

@@ -2,96 +2,194 @@
 //! in a scenario.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
+use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::parse::{InvalidScenario, SourceLocation, line_of};
-use super::suggestions::nearest_words;
+use super::parse::{InvalidScenario, Problem, line_of, parse_document};
+use super::tables::{Shape, find_conflict, keys_of, shape_of};
 
-/// The overrides for one scenario. Tracks which were used, because each must match at least one
-/// key.
+/// The value that removes a key.
+pub(super) const REMOVE: &str = "none";
+
+/// The overrides for one scenario, each of which must match at least one key.
+///
+/// Each override has one position after the end of the file. The values that it puts into the
+/// document have that position, so that an error can name the override instead of a line.
 #[derive(Debug)]
 pub(super) struct OverrideSet<'d> {
-    all: &'d [ParsedOverride<'d>],
-    /// For each override in `all`, whether it has matched a key.
-    used: Vec<bool>,
-    /// Every key that could be overridden, with and without its path. Used to suggest corrections
-    /// for a misspelled key.
+    all: &'d [Override],
+    first_position: usize,
+    /// The indexes of the overrides that have matched no key so far.
+    unused: BTreeSet<usize>,
+    /// Every key that could be overridden, with and without its path, to correct a misspelled key.
     settable: BTreeSet<String>,
 }
 
-/// A parsed override.
-#[derive(Debug)]
-pub(super) struct ParsedOverride<'d> {
-    key: &'d str,
-    /// The override as `key=value`, for error messages.
-    text: String,
-    value: DeValue<'d>,
-}
-
-impl<'d> ParsedOverride<'d> {
-    /// Parses a key and its value. A value that is not valid TOML is taken as a string.
-    pub fn new((key, value): &'d (String, String)) -> Self {
-        Self {
-            key: key.trim(),
-            text: format!("{key}={value}"),
-            value: DeValue::parse(value.trim())
-                .map_or_else(|_| DeValue::String(value.trim().into()), |value| value.into_inner()),
-        }
-    }
-}
-
 impl<'d> OverrideSet<'d> {
-    /// The value that removes a key.
-    pub const REMOVE: &'static str = "none";
-
-    /// Creates a set of unused overrides.
-    pub fn new(all: &'d [ParsedOverride<'d>]) -> Self {
-        Self { all, used: vec![false; all.len()], settable: BTreeSet::new() }
+    pub fn new(all: &'d [Override], file_bytes: usize) -> Self {
+        let unused = (0..all.len()).collect();
+        Self { all, first_position: file_bytes + 1, unused, settable: BTreeSet::new() }
     }
 
-    /// Looks up the override for a key, and returns its text and value. `path` is the key's full
-    /// dotted path. `bare` is the key without the path, if an override may use that short form. If
-    /// several overrides match, the last wins.
-    pub fn find(&mut self, path: &str, bare: Option<&str>) -> Option<(&'d str, &'d DeValue<'d>)> {
-        self.settable.insert(path.to_owned());
-        self.settable.extend(bare.map(str::to_owned));
-        let mut last = None;
-        for (candidate, used) in self.all.iter().zip(&mut self.used) {
-            // A dotted key such as `link.latency` matches every path that ends with it.
-            let is_suffix = candidate.key.contains('.')
-                && path.strip_suffix(candidate.key).is_some_and(|prefix| prefix.ends_with('.'));
-            if candidate.key == path || is_suffix || Some(candidate.key) == bare {
-                *used = true;
-                last = Some((candidate.text.as_str(), &candidate.value));
-            }
-        }
-        last
+    /// Returns the override that has this position.
+    pub fn at(&self, position: usize) -> Option<&Override> {
+        self.all.get(position.checked_sub(self.first_position)?)
     }
 
-    /// Returns whether an override sets a key inside the table at `path`.
-    pub fn has_key_below(&self, path: &str) -> bool {
-        self.all.iter().any(|candidate| {
-            let rest = candidate.key.strip_prefix(path);
-            rest.is_some_and(|rest| rest.starts_with('.'))
-        })
+    /// Applies the overrides to a document, and adds the tables that have defaults.
+    ///
+    /// # Errors
+    /// Fails if a table is written as something else, or has a key that its other keys exclude.
+    pub fn apply(&mut self, document: &mut DeTable<'d>) -> Result<(), Problem> {
+        self.apply_to_table(document, "", "")
     }
 
     /// Fails if an override matched no key.
-    pub fn check_all_used(&self) -> Result<(), InvalidScenario> {
-        let unused = self.all.iter().zip(&self.used).find(|(_, used)| !**used);
-        let Some((unmatched, _)) = unused else {
+    pub fn check_all_used(&self) -> Result<(), Problem> {
+        let Some(&index) = self.unused.first() else {
             return Ok(());
         };
-        let is_path = unmatched.key.contains('.');
-        let candidates = self.settable.iter().map(String::as_str);
-        let suggestions =
-            nearest_words(unmatched.key, candidates.filter(|key| key.contains('.') == is_path));
-        Err(SourceLocation::Override(&unmatched.text).error(format!(
-            "the scenario has no key `{}` to set; the nearest are {suggestions}",
-            unmatched.key
-        )))
+        let key = self.all[index].0.trim();
+        let candidates =
+            self.settable.iter().filter(|other| other.contains('.') == key.contains('.'));
+        let nearest = candidates.min_by_key(|other| strsim::levenshtein(key, other));
+        let hint = nearest.map(|other| format!("; the nearest is `{other}`")).unwrap_or_default();
+        Err(Problem::new(
+            self.span_of(index),
+            format!("the scenario has no key `{key}` to set{hint}"),
+        ))
     }
+
+    /// `prefix` is the table's path in overrides, such as `pool.condor.`.
+    fn apply_to_table(
+        &mut self,
+        table: &mut DeTable<'d>,
+        kind: &str,
+        prefix: &str,
+    ) -> Result<(), Problem> {
+        for &key in keys_of(kind).iter().filter(|key| **key != "variants") {
+            let path = format!("{prefix}{key}");
+            let name = if kind.is_empty() { key.to_owned() } else { format!("{kind}.{key}") };
+            let shape = shape_of(kind, key);
+            let conflict = find_conflict(kind, key, table);
+            // `disk` and `from` are also keys of pools, and `[claims]` holds published results.
+            let has_list = table.contains_key("from") || table.contains_key("list");
+            let is_bare_allowed = shape == Shape::Value
+                && kind != "claims"
+                && (has_list || !matches!((kind, key), ("work", "from" | "list")));
+            let is_settable = !matches!(shape, Shape::Tables { .. }) && path != "disk";
+            if is_settable && (conflict.is_none() || table.contains_key(key)) {
+                self.set(table, key, &path, is_bare_allowed.then_some(key));
+            }
+            let inner_prefix = format!("{path}.");
+            let first_below =
+                self.all.iter().position(|(key, _)| key.trim().starts_with(&inner_prefix));
+            if shape == Shape::Table || shape == Shape::OptionalTable && first_below.is_some() {
+                let span = first_below.map_or(0..0, |index| self.span_of(index));
+                let empty = Spanned::new(span.clone(), DeValue::Table(DeTable::new()));
+                table.entry(Spanned::new(span, key.into())).or_insert(empty);
+            }
+            let Some(value) = table.get_mut(key) else { continue };
+            let span = value.span();
+            let problem =
+                |message: &str| Problem::new(span.clone(), format!("`{name}`: {message}"));
+            if let Some(conflict) = conflict {
+                return Err(problem(conflict));
+            }
+            // The keys that a table of costs omits have their measured values.
+            if path == "costs" && value.get_ref().as_str() == Some("measured") {
+                *value.get_mut() = DeValue::Table(DeTable::new());
+            }
+            match (shape, value.get_mut()) {
+                (Shape::Value, value) => {
+                    if key != "runs" && value.as_table().is_some_and(|table| table.len() != 1) {
+                        return Err(problem("must be one value, or name one distribution"));
+                    }
+                    self.apply_to_parameters(value, &inner_prefix);
+                }
+                (Shape::Table | Shape::OptionalTable, DeValue::Table(inner)) => {
+                    self.apply_to_table(inner, key, &inner_prefix)?;
+                }
+                (Shape::Tables { label }, DeValue::Array(entries)) => {
+                    for entry in entries.iter_mut() {
+                        let DeValue::Table(inner) = entry.get_mut() else {
+                            return Err(problem(&format!("must be written as [[{key}]]")));
+                        };
+                        let label = inner.get(label).and_then(|label| label.get_ref().as_str());
+                        let entry_prefix = format!("{key}.{}.", label.unwrap_or_default());
+                        self.apply_to_table(inner, key, &entry_prefix)?;
+                    }
+                }
+                (Shape::Tables { .. }, _) => {
+                    return Err(problem(&format!("must be written as [[{key}]]")));
+                }
+                _ if path == "costs" => return Err(problem("must be a table or \"measured\"")),
+                _ => return Err(problem("must be a table")),
+            }
+        }
+        Ok(())
+    }
+
+    /// Overrides the keys inside a value, such as the parameters of a distribution.
+    fn apply_to_parameters(&mut self, value: &mut DeValue<'d>, prefix: &str) {
+        let DeValue::Table(table) = value else { return };
+        for key in Vec::from_iter(table.keys().map(|key| key.get_ref().to_string())) {
+            self.set(table, &key, &format!("{prefix}{key}"), None);
+            if let Some(inner) = table.get_mut(key.as_str()) {
+                self.apply_to_parameters(inner.get_mut(), &format!("{prefix}{key}."));
+            }
+        }
+    }
+
+    /// Sets or removes `key` if an override matches its dotted `path` or the short form `bare`. If
+    /// several overrides match, the last wins.
+    fn set(&mut self, table: &mut DeTable<'d>, key: &str, path: &str, bare: Option<&str>) {
+        self.settable.insert(path.to_owned());
+        self.settable.extend(bare.map(str::to_owned));
+        for (index, (candidate, text)) in self.all.iter().enumerate() {
+            let candidate = candidate.trim();
+            // A dotted key such as `link.latency` matches every path that ends with it.
+            let is_suffix = candidate.contains('.')
+                && path.strip_suffix(candidate).is_some_and(|prefix| prefix.ends_with('.'));
+            if candidate != path && !is_suffix && Some(candidate) != bare {
+                continue;
+            }
+            self.unused.remove(&index);
+            table.remove(key);
+            // A value that is not valid TOML is taken as a string.
+            let value = DeValue::parse(text.trim())
+                .map_or_else(|_| DeValue::String(text.trim().into()), Spanned::into_inner);
+            if value.as_str() != Some(REMOVE) {
+                let span = self.span_of(index);
+                table.insert(
+                    Spanned::new(span.clone(), key.to_owned().into()),
+                    move_to(value, &span),
+                );
+            }
+        }
+    }
+
+    fn span_of(&self, index: usize) -> Range<usize> {
+        let position = self.first_position + index;
+        position..position
+    }
+}
+
+/// Gives a value, and everything inside it, the position `span`.
+fn move_to<'d>(mut value: DeValue<'d>, span: &Range<usize>) -> Spanned<DeValue<'d>> {
+    if let DeValue::Table(table) = &mut value {
+        let entries = std::mem::take(table).into_iter().map(|(key, inner)| {
+            (Spanned::new(span.clone(), key.into_inner()), move_to(inner.into_inner(), span))
+        });
+        *table = entries.collect();
+    } else if let DeValue::Array(elements) = &mut value {
+        for element in elements.iter_mut() {
+            *element = move_to(element.get_ref().clone(), span);
+        }
+    }
+    Spanned::new(span.clone(), value)
 }
 
 /// Expands a parameter sweep to the overrides of each run. Each spec is `key=value` or
@@ -103,8 +201,10 @@ impl<'d> OverrideSet<'d> {
 pub fn sweep(specs: &[String]) -> Result<Vec<Vec<Override>>, InvalidScenario> {
     let mut runs: Vec<Vec<(String, String)>> = vec![Vec::new()];
     for spec in specs {
-        let spec_error =
-            |problem: &str| SourceLocation::Whole.error(format!("the change `{spec}` {problem}"));
+        let spec_error = |problem: &str| InvalidScenario {
+            line: None,
+            message: format!("the change `{spec}` {problem}"),
+        };
         let (key, values) =
             spec.split_once('=').ok_or_else(|| spec_error("must be written as key=value"))?;
         let key = key.trim();
@@ -160,13 +260,12 @@ pub type Variant = (String, Vec<Override>);
 
 /// Returns the variants in `[variants.NAME]`, in the order of the file.
 pub(super) fn variants(text: &str) -> Result<Vec<Variant>, InvalidScenario> {
-    let document =
-        DeTable::parse(text).map_err(|error| InvalidScenario::invalid_toml(text, &error))?;
+    let document = parse_document(text)?;
     let Some(entry) = document.get_ref().get("variants") else {
         return Ok(Vec::new());
     };
     let format_error = |offset: usize| InvalidScenario {
-        line: Some(line_of(text, offset)),
+        line: line_of(text, offset),
         message:
             "variants are written as [variants.NAME] with a line `key = value` for each change"
                 .to_owned(),

@@ -1,16 +1,18 @@
-//! Parses a TOML document into a [`Scenario`], with one function for each table.
-//!
-//! The caller may pass *overrides*: pairs of a key and a value that take precedence over the file.
+//! Loads a [`Scenario`]: parses the TOML, applies the overrides to the document, deserialises its
+//! tables, and converts them to specifications with their defaults and files.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::ops::Range;
 
-use toml::de::DeTable;
+use muster_proto::Span;
+use serde::Deserialize;
+use toml::Spanned;
+use toml::de::{DeTable, Deserializer};
 
-use super::overrides::{OverrideSet, ParsedOverride};
-use super::table_reader::TableReader;
+use super::overrides::OverrideSet;
+use super::tables::*;
 use super::validate::{Reference, ReferenceKind, validate};
+use super::values::{ShortOrLong, WORKERS_MAX};
 use super::*;
 
 /// An error in a scenario, with its location.
@@ -24,382 +26,366 @@ pub struct InvalidScenario {
     pub message: String,
 }
 
-impl InvalidScenario {
-    /// Makes an error from a TOML syntax error.
-    pub(super) fn invalid_toml(text: &str, error: &toml::de::Error) -> Self {
-        Self {
-            line: error.span().map(|span| line_of(text, span.start)),
-            message: format!("this is no TOML: {}", error.message().replace('\n', ", ")),
-        }
-    }
-}
+/// An error message, with the position in the file or in the [`OverrideSet`] that it is about.
+pub(super) type Problem = Spanned<String>;
 
-/// The location of a value.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum SourceLocation<'d> {
-    /// The whole scenario.
-    Whole,
-    /// A line of the file.
-    Line(usize),
-    /// An override, as text.
-    Override(&'d str),
-}
-
-impl SourceLocation<'_> {
-    /// Makes an error at this location.
-    pub fn error(self, message: String) -> InvalidScenario {
-        match self {
-            SourceLocation::Whole => InvalidScenario { line: None, message },
-            SourceLocation::Line(line) => InvalidScenario { line: Some(line), message },
-            SourceLocation::Override(text) => {
-                InvalidScenario { line: None, message: format!("in {text}: {message}") }
-            }
-        }
-    }
-}
-
-/// State that is shared by all tables while a scenario is loaded.
-pub(super) struct LoadContext<'d> {
-    /// The byte offset of each newline in the scenario.
-    line_ends: Vec<usize>,
-    pub overrides: OverrideSet<'d>,
-    /// Loads a file that the scenario refers to.
-    read: &'d mut dyn FnMut(&str) -> Result<String, String>,
-    files: BTreeMap<String, String>,
-    /// The key and location of each `[[key]]` table, in the order in which they were read.
-    pub entry_locations: Vec<(&'static str, SourceLocation<'d>)>,
-    /// References to other tables by name, which are validated after parsing.
-    pub references: Vec<Reference<'d>>,
-    /// Notes about the skipped rows in tables of hosts and of measured times.
-    pub skipped_rows: BTreeSet<String>,
-}
-
-impl<'d> LoadContext<'d> {
-    /// Returns the line of the byte range `span`. If the `enclosing` value comes from an override,
-    /// returns the location of that override instead.
-    pub fn locate(&self, enclosing: SourceLocation<'d>, span: Range<usize>) -> SourceLocation<'d> {
-        match enclosing {
-            SourceLocation::Override(text) => SourceLocation::Override(text),
-            SourceLocation::Whole | SourceLocation::Line(_) => {
-                let lines_before = self.line_ends.partition_point(|end| *end < span.start);
-                SourceLocation::Line(1 + lines_before)
-            }
-        }
-    }
-
-    /// Returns the text of a file, which is read only once.
-    pub fn read_file(&mut self, name: &str) -> Result<String, String> {
-        if let Some(cached) = self.files.get(name) {
-            return Ok(cached.clone());
-        }
-        let text = (self.read)(name)?;
-        self.files.insert(name.to_owned(), text.clone());
-        Ok(text)
-    }
-}
-
-impl fmt::Debug for LoadContext<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Reader").finish_non_exhaustive()
-    }
-}
-
-/// Returns the 1-based line number of a byte offset in `text`.
-pub(super) fn line_of(text: &str, at: usize) -> usize {
-    let before = text.as_bytes().iter().take(at);
-    1 + before.filter(|byte| **byte == b'\n').count()
-}
+/// The position of a problem that concerns the whole scenario.
+pub(super) const NOWHERE: Range<usize> = usize::MAX..usize::MAX;
 
 /// See [`Scenario::load`].
 pub(super) fn load(
     text: &str,
-    override_pairs: &[(String, String)],
+    overrides: &[Override],
     read: &mut dyn FnMut(&str) -> Result<String, String>,
 ) -> Result<Scenario, InvalidScenario> {
-    let document =
-        DeTable::parse(text).map_err(|error| InvalidScenario::invalid_toml(text, &error))?;
-    let parsed_overrides: Vec<ParsedOverride<'_>> =
-        override_pairs.iter().map(ParsedOverride::new).collect();
-    let ends = text.bytes().enumerate().filter(|(_, byte)| *byte == b'\n');
-    let mut context = LoadContext {
-        line_ends: ends.map(|(at, _)| at).collect(),
-        overrides: OverrideSet::new(&parsed_overrides),
+    let mut document = parse_document(text)?;
+    let mut overrides = OverrideSet::new(overrides, text.len());
+    let mut loader = Loader {
         read,
         files: BTreeMap::new(),
-        entry_locations: Vec::new(),
         references: Vec::new(),
+        notes: BTreeSet::new(),
         skipped_rows: BTreeSet::new(),
     };
-    let mut scenario = scenario(TableReader::root(&mut context, document.get_ref()))?;
-    context.overrides.check_all_used()?;
-    totals::resolve_totals(&mut scenario)?;
-    validate(&scenario, &context.entry_locations, &context.references)?;
-    scenario.sites.retain(|site| site.count > 0);
-    scenario.notes.extend(context.skipped_rows);
-    Ok(scenario)
-}
-
-fn scenario(mut keys: TableReader<'_, '_>) -> Result<Scenario, InvalidScenario> {
-    // `variants` is parsed separately, and is not part of a `Scenario`.
-    keys.ignore("variants");
-    let about = keys.text("about")?.unwrap_or_default();
-    let span = keys.nonzero_duration("span")?;
-    let costs = Costs::read(&mut keys)?;
-    let has_peer_transfers = keys.boolean("peer_transfers")?.unwrap_or(true);
-    // `[claims]` holds published results, to compare with the simulated results.
-    let mut claim_keys = keys.table("claims")?;
-    let claims = claim_keys.numbers(&CLAIM_NAMES)?.into_iter().collect();
-    claim_keys.finish()?;
-    let mut disks = keys.table("disk")?;
-    let fsync = disks.dist("fsync")?.unwrap_or_else(DiskSpec::fsync);
-    disks.finish()?;
-    let masters = keys.each("master", "name", master)?;
-    let sites = keys.each("site", "name", site)?;
-    let pools = keys.each("pool", "name", pool)?;
-    let mut notes = BTreeSet::new();
-    let mut work = Vec::new();
-    for (table, (spec, work_notes)) in
-        keys.each("work", "category", |keys| work_keys::read(keys, &pools))?.into_iter().enumerate()
-    {
-        work.push(WorkSpec { table, ..spec });
-        notes.extend(work_notes);
-    }
-    let events = keys.each("event", "label", event)?;
-    keys.reject_unknown_keys()?;
-    for (list, is_empty) in
-        [("master", masters.is_empty()), ("pool", pools.is_empty()), ("work", work.is_empty())]
-    {
-        if is_empty {
-            return Err(keys.missing_table_error(list));
+    let result = overrides.apply(document.get_mut()).and_then(|()| {
+        let table = ScenarioTable::deserialize(Deserializer::from(document));
+        let table = table.map_err(|error| describe_error(&error))?;
+        overrides.check_all_used()?;
+        loader.build_scenario(table)
+    });
+    result.map_err(|problem| {
+        let offset = problem.span().start;
+        let message = problem.into_inner();
+        match overrides.at(offset) {
+            Some((key, value)) => {
+                InvalidScenario { line: None, message: format!("in {key}={value}: {message}") }
+            }
+            None => InvalidScenario { line: line_of(text, offset), message },
         }
-    }
-    keys.finish()?;
-    Ok(Scenario {
-        about,
-        span,
-        published_figures: claims,
-        masters,
-        work,
-        sites,
-        pools,
-        events,
-        disk: DiskSpec { fsync },
-        costs,
-        has_peer_transfers,
-        notes: notes.into_iter().map(str::to_owned).collect(),
     })
 }
 
-fn master(mut keys: TableReader<'_, '_>) -> Result<MasterSpec, InvalidScenario> {
-    let spec = MasterSpec {
-        name: keys.require("name", TableReader::name)?,
-        count: keys.count("count", 1..=MASTERS_MAX)?.unwrap_or(1),
-        link: link(keys.table("link")?, LinkSpec::default())?,
-        latency_min: keys.table("link")?.duration("latency")?.unwrap_or_default(),
-        processor_speed: keys.number("processor_speed", SPEED_MIN..=SPEED_MAX)?.unwrap_or(1.0),
-        weight: keys.number("weight", 0.001..=WEIGHT_MAX)?,
-        task_cost: keys.duration("task_cost")?.unwrap_or_default(),
-    };
-    keys.finish().map(|()| spec)
+pub(super) fn parse_document(text: &str) -> Result<Spanned<DeTable<'_>>, InvalidScenario> {
+    DeTable::parse(text).map_err(|error| InvalidScenario {
+        line: error.span().and_then(|span| line_of(text, span.start)),
+        message: format!("invalid TOML: {}", error.message().replace('\n', ", ")),
+    })
 }
 
-fn site(mut keys: TableReader<'_, '_>) -> Result<SiteSpec, InvalidScenario> {
-    let spec = SiteSpec {
-        name: keys.require("name", TableReader::name)?,
-        count: keys.count("count", 0..=SITES_MAX)?.unwrap_or(1),
-        parent: keys.reference("under", ReferenceKind::Above)?,
-        link: link(keys.table("link")?, LinkSpec::default())?,
-        shares_link: keys.boolean("shares_link")?.unwrap_or(false),
-        reserve_hours: keys.number("reserve_hours", 0.0..=24.0)?.unwrap_or(0.0),
-        lan: link(keys.table("lan")?, LinkSpec::lan())?,
-        processor_speed: keys.number("processor_speed", SPEED_MIN..=SPEED_MAX)?.unwrap_or(1.0),
-        cache: keys.bytes("cache")?.unwrap_or(SiteSpec::CACHE),
-        task_cost: keys.duration("task_cost")?.unwrap_or_default(),
-    };
-    keys.finish().map(|()| spec)
+/// Returns the 1-based line number of a byte offset, if it is in `text`.
+pub(super) fn line_of(text: &str, offset: usize) -> Option<usize> {
+    let before = text.as_bytes().get(..offset)?;
+    Some(1 + before.iter().filter(|byte| **byte == b'\n').count())
 }
 
-fn link(mut keys: TableReader<'_, '_>, defaults: LinkSpec) -> Result<LinkSpec, InvalidScenario> {
-    let spec = LinkSpec {
-        latency: keys.duration("latency")?.unwrap_or(defaults.latency),
-        bandwidth: keys.rate("bandwidth")?.unwrap_or(defaults.bandwidth),
-        loss: keys.number("loss", 0.0..=LOSS_MAX)?.unwrap_or(defaults.loss),
-    };
-    keys.finish().map(|()| spec)
+/// Moves the keys of an error to the front. The library shows them only in a last line, which has
+/// the form ``in `pool.cores` ``.
+fn describe_error(error: &toml::de::Error) -> Problem {
+    let message = error.message();
+    let text = error.to_string();
+    let keys = text.strip_prefix(message).and_then(|rest| rest.trim().strip_prefix("in "));
+    let prefix = keys.map(|keys| format!("{keys}: ")).unwrap_or_default();
+    Problem::new(error.span().unwrap_or(NOWHERE), format!("{prefix}{message}"))
 }
 
-fn pool(mut keys: TableReader<'_, '_>) -> Result<PoolSpec, InvalidScenario> {
-    let hosts = keys.host_times("hosts")?;
-    let total_workers = keys.count("total_workers", 1..=WORKERS_MAX)?;
-    let machines = match &hosts {
-        // If `machines` is omitted, each worker gets its own machine. The number of workers per
-        // site is not known yet, so store 0, which `resolve_totals` replaces later.
-        None if total_workers.is_some() => keys.count("machines", 1..=WORKERS_MAX)?.unwrap_or(0),
-        Some(hosts) => u32::try_from(hosts.hosts().len()).unwrap_or(WORKERS_MAX),
-        None => keys.require("machines", |keys, key| keys.count(key, 1..=WORKERS_MAX))?,
-    };
-    let spec = PoolSpec {
-        name: keys.require("name", TableReader::name)?,
-        kind: keys.one_of("kind", &PoolKind::ALL)?.unwrap_or(PoolKind::Condor),
-        site: keys.reference(
-            "site",
-            total_workers.map_or(ReferenceKind::Sites, |_| ReferenceKind::SitesOrNone),
-        )?,
-        link: if keys.has("link") {
-            Some(link(keys.table("link")?, LinkSpec::default())?)
-        } else {
-            None
-        },
-        machines,
-        total_workers,
-        unavailable_share: keys.number("unused", 0.0..=UNAVAILABLE_SHARE_MAX)?.unwrap_or(0.0),
-        speed: if keys.has("speed") { Some(speed(keys.table("speed")?)?) } else { None },
-        cores: keys.count("cores", 1..=CORES_MAX)?.unwrap_or(1),
-        gpus: keys.count("gpus", 0..=GPUS_MAX)?.unwrap_or(0),
-        memory: keys.bytes("memory")?.unwrap_or(PoolSpec::MEMORY),
-        disk: keys.bytes("disk")?.unwrap_or(PoolSpec::DISK),
-        initial_workers: keys.count("at_once", 0..=WORKERS_MAX)?.unwrap_or(0),
-        request_interval: keys.nonzero_dist("every")?,
-        opens_at: keys.duration("from")?.unwrap_or_default(),
-        queue_wait: keys.dist("queue")?,
-        eviction: keys.nonzero_dist("eviction")?,
-        walltime: keys.nonzero_duration("walltime")?,
-        eviction_notice: keys.duration("notice")?,
-        hours: keys.daily_hours("hours")?,
-        outages: if keys.has("outages") { Some(outages(keys.table("outages")?)?) } else { None },
-        hosts,
-        restart_period: keys.dist("stays")?,
-        on_demand: on_demand_options(&mut keys)?,
-    };
-    keys.finish().map(|()| spec)
+/// Returns the value of a key that the other keys of the table at `span` make necessary.
+pub(super) fn require<T>(
+    value: Option<T>,
+    span: &Range<usize>,
+    kind: &str,
+    key: &str,
+) -> Result<T, Problem> {
+    value.ok_or_else(|| Problem::new(span.clone(), format!("`{kind}`: missing field `{key}`")))
 }
 
-fn outages(mut keys: TableReader<'_, '_>) -> Result<OutageSpec, InvalidScenario> {
-    let spec = OutageSpec {
-        interval: keys.require("every", TableReader::nonzero_dist)?,
-        duration: keys.require("lasts", TableReader::dist)?,
-    };
-    keys.finish().map(|()| spec)
+/// Converts tables to specifications.
+pub(super) struct Loader<'a> {
+    /// Loads a file that the scenario refers to.
+    read: &'a mut dyn FnMut(&str) -> Result<String, String>,
+    files: BTreeMap<String, String>,
+    /// References to other tables by name, which are validated at the end.
+    references: Vec<Reference>,
+    /// Remarks for the user about keys that have no effect, and about assumptions.
+    pub notes: BTreeSet<&'static str>,
+    /// Notes about the skipped rows in tables of hosts and of measured times.
+    skipped_rows: BTreeSet<String>,
 }
 
-/// Reads the options of a pool that starts workers on demand. Returns `None` without `max_workers`.
-fn on_demand_options(
-    keys: &mut TableReader<'_, '_>,
-) -> Result<Option<OnDemandSpec>, InvalidScenario> {
-    let Some(max_workers) = keys.count("max_workers", 1..=WORKERS_MAX)? else {
-        if keys.has("size_jobs") {
-            return Err(keys.table_error("has `size_jobs`, which needs `max_workers`"));
+impl Loader<'_> {
+    fn build_scenario(&mut self, table: ScenarioTable) -> Result<Scenario, Problem> {
+        let spans = BTreeMap::from([
+            ("master", Vec::from_iter(table.master.iter().map(Spanned::span))),
+            ("site", Vec::from_iter(table.site.iter().map(Spanned::span))),
+            ("pool", Vec::from_iter(table.pool.iter().map(Spanned::span))),
+            ("work", Vec::from_iter(table.work.iter().map(Spanned::span))),
+        ]);
+        if let Some(kind) = ["master", "pool", "work"].iter().find(|kind| spans[*kind].is_empty()) {
+            return Err(Problem::new(
+                NOWHERE,
+                format!("the scenario needs at least one [[{kind}]]"),
+            ));
         }
-        return Ok(None);
-    };
-    let hours = |hours: u64| Duration(muster_proto::Span::secs(hours * 3_600));
-    Ok(Some(OnDemandSpec {
-        max_workers,
-        sizes_jobs: keys.boolean("size_jobs")?.unwrap_or(false),
-        min_workers: keys.count("min_workers", 0..=max_workers)?.unwrap_or(0),
-        backlog: keys.count("backlog", 1..=WORKERS_MAX)?.unwrap_or(2),
-        queue_time: keys.nonzero_duration("max_queue_time")?.unwrap_or(hours(24)),
-        idle: keys
-            .nonzero_duration("idle_timeout")?
-            .unwrap_or(Duration(muster_proto::Span::secs(300))),
-        refusal_chance: keys.number("refuses", 0.0..=1.0)?.unwrap_or(0.0),
-        silence_chance: keys.number("silent", 0.0..=SILENCE_MAX)?.unwrap_or(0.0),
-    }))
-}
-
-fn speed(mut keys: TableReader<'_, '_>) -> Result<SpeedDistribution, InvalidScenario> {
-    let spec = SpeedDistribution {
-        mean: keys.require("mean", |keys, key| keys.number(key, SPEED_MIN..=SPEED_MAX))?,
-        sd: keys.number("sd", 0.0..=SPEED_MAX)?.unwrap_or(0.0),
-    };
-    keys.finish().map(|()| spec)
-}
-
-fn event(mut keys: TableReader<'_, '_>) -> Result<EventSpec, InvalidScenario> {
-    let at = keys.require("at", TableReader::duration)?;
-    let label = keys.text("label")?.unwrap_or_default();
-    let action_kind = keys.require("do", |keys, key| keys.one_of(key, &ACTION_KINDS))?;
-    let action = match action_kind {
-        ActionKind::Add | ActionKind::Remove => {
-            let pool =
-                keys.require("pool", |keys, key| keys.reference(key, ReferenceKind::Pool))?;
-            let workers = keys.require("workers", |keys, key| keys.count(key, 1..=WORKERS_MAX))?;
-            match action_kind {
-                ActionKind::Remove => EventAction::Remove { pool, workers },
-                ActionKind::Add | ActionKind::Cut | ActionKind::Crash | ActionKind::Suspend => {
-                    EventAction::Add { pool, workers }
-                }
+        let fsync = self.build_dist("disk.fsync", table.disk.fsync)?;
+        let sites = table.site.into_iter().map(|site| self.build_site(site.into_inner())).collect();
+        let pools = table.pool.into_iter().map(|pool| self.build_pool(pool));
+        let pools: Vec<PoolSpec> = pools.collect::<Result<_, _>>()?;
+        let work = table.work.into_iter().enumerate();
+        let work = work.map(|(index, work)| work_keys::build_work(self, index, work, &pools));
+        let work = work.collect::<Result<_, _>>()?;
+        let events = table.event.into_iter().map(|event| self.build_event(event));
+        let events = events.collect::<Result<_, _>>()?;
+        let claims = table.claims.into_iter().map(|(name, claim)| {
+            if CLAIM_NAMES.contains(&name.get_ref().as_str()) {
+                return Ok((name.into_inner(), claim.0));
             }
+            let names = CLAIM_NAMES.join("`, `");
+            let message = format!("`claims`: unknown field `{name}`, expected one of `{names}`");
+            Err(Problem::new(name.span(), message))
+        });
+        let mut scenario = Scenario {
+            about: table.about,
+            span: table.span.map(|span| span.0),
+            published_figures: claims.collect::<Result<_, _>>()?,
+            masters: table.master.into_iter().map(|master| master.into_inner().into()).collect(),
+            work,
+            sites,
+            pools,
+            events,
+            disk: DiskSpec { fsync: fsync.unwrap_or(DiskSpec::FSYNC) },
+            costs: table.costs.map(Costs::from),
+            has_peer_transfers: table.peer_transfers.unwrap_or(true),
+            notes: self.notes.iter().map(|note| (*note).to_owned()).collect(),
+        };
+        totals::resolve_totals(&mut scenario)?;
+        validate(&scenario, spans, &self.references)?;
+        scenario.sites.retain(|site| site.count > 0);
+        scenario.notes.extend(std::mem::take(&mut self.skipped_rows));
+        Ok(scenario)
+    }
+
+    fn build_site(&mut self, site: SiteTable) -> SiteSpec {
+        SiteSpec {
+            name: site.name.0,
+            count: site.count.map_or(1, |count| count.0),
+            parent: site.under.map(|name| self.refer("site.under", ReferenceKind::Above, name)),
+            link: site.link.or(LinkSpec::default()),
+            shares_link: site.shares_link.unwrap_or(false),
+            reserve_hours: site.reserve_hours.map_or(0.0, |hours| hours.0),
+            lan: site.lan.or(LinkSpec::lan()),
+            processor_speed: site.processor_speed.map_or(1.0, |speed| speed.0),
+            cache: site.cache.unwrap_or(SiteSpec::CACHE),
+            task_cost: site.task_cost.unwrap_or_default(),
         }
-        ActionKind::Cut => EventAction::Cut {
-            site: keys.require("site", |keys, key| keys.reference(key, ReferenceKind::OneSite))?,
-            duration: keys.require("lasts", TableReader::nonzero_duration)?,
-        },
-        ActionKind::Crash | ActionKind::Suspend => {
-            let name =
-                keys.require("name", |keys, key| keys.reference(key, ReferenceKind::OneProcess))?;
-            let duration = keys.require("lasts", TableReader::nonzero_duration)?;
-            if matches!(action_kind, ActionKind::Crash) {
-                EventAction::Crash { name, duration }
-            } else {
-                EventAction::Suspend { name, duration }
+    }
+
+    fn build_pool(&mut self, pool: Spanned<PoolTable>) -> Result<PoolSpec, Problem> {
+        let span = pool.span();
+        let pool = pool.into_inner();
+        let on_demand = pool.on_demand()?;
+        let hosts = pool.hosts.map(|file| {
+            self.read_file("pool.hosts", &file, |text| {
+                HostTimes::read(text).map_err(|cause| cause.to_string())
+            })
+        });
+        let hosts = hosts.transpose()?;
+        let machines = pool.machines.map(|machines| machines.0);
+        let machines = match &hosts {
+            Some(hosts) => u32::try_from(hosts.hosts().len()).unwrap_or(WORKERS_MAX),
+            // If `machines` is omitted, each worker gets its own machine. The number of workers per
+            // site is not known yet, so store 0, which `resolve_totals` replaces later.
+            None if pool.total_workers.is_some() => machines.unwrap_or(0),
+            None => require(machines, &span, "pool", "machines")?,
+        };
+        let site_kind =
+            pool.total_workers.map_or(ReferenceKind::Sites, |_| ReferenceKind::SitesOrNone);
+        let outages = match pool.outages {
+            Some(outages) => self
+                .build_interval("pool.outages.every", Some(outages.every))?
+                .zip(self.build_dist("pool.outages.lasts", Some(outages.lasts))?),
+            None => None,
+        };
+        Ok(PoolSpec {
+            name: pool.name.0,
+            kind: pool.kind.unwrap_or(PoolKind::Condor),
+            site: pool.site.map(|name| self.refer("pool.site", site_kind, name)),
+            link: pool.link.map(|link| link.or(LinkSpec::default())),
+            machines,
+            total_workers: pool.total_workers.map(|total| total.0),
+            unavailable_share: pool.unused.map_or(0.0, |share| share.0),
+            speed: pool.speed.map(|speed| SpeedDistribution {
+                mean: speed.mean.0,
+                sd: speed.sd.map_or(0.0, |sd| sd.0),
+            }),
+            cores: pool.cores.map_or(1, |cores| cores.0),
+            gpus: pool.gpus.map_or(0, |gpus| gpus.0),
+            memory: pool.memory.unwrap_or(PoolSpec::MEMORY),
+            disk: pool.disk.unwrap_or(PoolSpec::DISK),
+            initial_workers: pool.at_once.map_or(0, |workers| workers.0),
+            request_interval: self.build_interval("pool.every", pool.every)?,
+            opens_at: pool.from.unwrap_or_default(),
+            queue_wait: self.build_dist("pool.queue", pool.queue)?,
+            eviction: self.build_interval("pool.eviction", pool.eviction)?,
+            walltime: pool.walltime.map(|walltime| walltime.0),
+            eviction_notice: pool.notice,
+            hours: pool.hours,
+            outages: outages.map(|(interval, duration)| OutageSpec { interval, duration }),
+            hosts,
+            restart_period: self.build_dist("pool.stays", pool.stays)?,
+            on_demand,
+        })
+    }
+
+    fn build_event(&mut self, event: Spanned<EventTable>) -> Result<EventSpec, Problem> {
+        let span = event.span();
+        let event = event.into_inner();
+        let workers = require(event.workers.map(|workers| workers.0), &span, "event", "workers");
+        let duration = require(event.lasts.map(|lasts| lasts.0), &span, "event", "lasts");
+        let (key, kind, name) = match event.action {
+            ActionKind::Add | ActionKind::Remove => ("pool", ReferenceKind::Pool, event.pool),
+            ActionKind::Cut => ("site", ReferenceKind::OneSite, event.site),
+            ActionKind::Crash | ActionKind::Suspend => {
+                ("name", ReferenceKind::OneProcess, event.name)
             }
+        };
+        let name = self.refer(&format!("event.{key}"), kind, require(name, &span, "event", key)?);
+        let action = match event.action {
+            ActionKind::Add => EventAction::Add { pool: name, workers: workers? },
+            ActionKind::Remove => EventAction::Remove { pool: name, workers: workers? },
+            ActionKind::Cut => EventAction::Cut { site: name, duration: duration? },
+            ActionKind::Crash => EventAction::Crash { name, duration: duration? },
+            ActionKind::Suspend => EventAction::Suspend { name, duration: duration? },
+        };
+        Ok(EventSpec { at: event.at, label: event.label.unwrap_or_default(), action })
+    }
+
+    /// Builds the distribution of the time between repeated events. Its mean must be above zero, so
+    /// that simulated time advances.
+    fn build_interval(
+        &mut self,
+        key: &str,
+        value: Option<DistValue>,
+    ) -> Result<Option<Dist>, Problem> {
+        let span = value.as_ref().map_or(NOWHERE, Spanned::span);
+        match self.build_dist(key, value)? {
+            Some(dist) if dist.mean() < Span::millis(1) => {
+                Err(Problem::new(span, format!("`{key}`: must be 1ms or longer on average")))
+            }
+            dist => Ok(dist),
         }
-    };
-    keys.finish().map(|()| EventSpec { at, label, action })
+    }
+
+    pub fn build_dist(
+        &mut self,
+        key: &str,
+        value: Option<DistValue>,
+    ) -> Result<Option<Dist>, Problem> {
+        let Some(value) = value else {
+            return Ok(None);
+        };
+        let span = value.span();
+        let problem = |message: &str| Problem::new(span.clone(), format!("`{key}`: {message}"));
+        let table = match value.into_inner() {
+            ShortOrLong::Short(duration) => return Ok(Some(Dist::Fixed(duration))),
+            ShortOrLong::Long(table) => table,
+        };
+        Ok(Some(match table {
+            DistTable::Uniform { low, high } if low > high.0 => {
+                return Err(problem("`low` must not be above `high`"));
+            }
+            DistTable::Gamma { mean, sd } | DistTable::Lognormal { mean, sd }
+                if sd.0.as_secs_f64() > SPREAD_MAX * mean.0.0.as_secs_f64() =>
+            {
+                return Err(problem(&format!("`sd` must be at most {SPREAD_MAX} times `mean`")));
+            }
+            DistTable::Uniform { low, high } => Dist::Uniform { low, high: high.0 },
+            DistTable::Exponential { mean } => Dist::Exponential { mean: mean.0 },
+            DistTable::Weibull { mean, shape } => Dist::Weibull { mean: mean.0, shape: shape.0 },
+            DistTable::Gamma { mean, sd } => Dist::Gamma { mean: mean.0, sd },
+            DistTable::Lognormal { mean, sd } => Dist::Lognormal { mean: mean.0, sd },
+            DistTable::Trace(trace) => {
+                let (file, column) = match trace {
+                    ShortOrLong::Short(file) => (file, None),
+                    ShortOrLong::Long(trace) => (trace.file, Some(trace.column)),
+                };
+                Dist::Measured(self.read_file(key, &Spanned::new(span.clone(), file), |text| {
+                    MeasuredTimes::read(text, column.as_deref()).map_err(|cause| cause.to_string())
+                })?)
+            }
+        }))
+    }
+
+    /// Parses the file that `key` names. `parse` also returns a note about any skipped rows. Each
+    /// file is read only once.
+    pub fn read_file<T>(
+        &mut self,
+        key: &str,
+        file: &Spanned<String>,
+        parse: impl FnOnce(&str) -> Result<(T, Option<String>), String>,
+    ) -> Result<T, Problem> {
+        let name = file.get_ref();
+        let problem = |cause| Problem::new(file.span(), format!("`{key}`: `{name}` {cause}"));
+        if !self.files.contains_key(name) {
+            let text =
+                (self.read)(name).map_err(|cause| problem(format!("cannot be read: {cause}")))?;
+            self.files.insert(name.clone(), text);
+        }
+        let (contents, skipped) = parse(&self.files[name]).map_err(problem)?;
+        self.skipped_rows.extend(skipped.map(|note| format!("{name}: {note}")));
+        Ok(contents)
+    }
+
+    /// Records that `key` refers to another table, and returns the name.
+    pub fn refer(&mut self, key: &str, kind: ReferenceKind, name: Spanned<String>) -> String {
+        self.references.push(Reference { key: key.to_owned(), kind, name: name.clone() });
+        name.into_inner()
+    }
 }
 
-/// The kind of an event, from its key `do`.
-#[derive(Clone, Copy, Debug)]
-enum ActionKind {
-    Add,
-    Remove,
-    Cut,
-    Crash,
-    Suspend,
+impl From<MasterTable> for MasterSpec {
+    fn from(master: MasterTable) -> Self {
+        Self {
+            name: master.name.0,
+            count: master.count.map_or(1, |count| count.0),
+            link: master.link.or(LinkSpec::default()),
+            latency_min: master.link.latency.unwrap_or_default(),
+            processor_speed: master.processor_speed.map_or(1.0, |speed| speed.0),
+            weight: master.weight.map(|weight| weight.0),
+            task_cost: master.task_cost.unwrap_or_default(),
+        }
+    }
 }
 
-const ACTION_KINDS: [(ActionKind, &str); 5] = [
-    (ActionKind::Add, "add"),
-    (ActionKind::Remove, "remove"),
-    (ActionKind::Cut, "cut"),
-    (ActionKind::Crash, "crash"),
-    (ActionKind::Suspend, "suspend"),
-];
-/// The report values for which a scenario's `[claims]` table may state a published value.
-const CLAIM_NAMES: [&str; 8] = [
-    "assigned",
-    "received",
-    "mean_minutes",
-    "sd_minutes",
-    "workers",
-    "machines",
-    "busy_cpu_days",
-    "makespan_s",
-];
-/// Maximum number of masters, limited by the memory of the simulating machine.
-const MASTERS_MAX: u32 = 1_000;
-/// Maximum number of sites: ten times as many as in `million.toml`.
-const SITES_MAX: u32 = 10_000;
-/// Maximum number of workers: ten times as many as in `million.toml`.
-const WORKERS_MAX: u32 = 10_000_000;
-/// Maximum number of tasks: ten times as many as in `million.toml`.
-pub(super) const TASKS_MAX: u32 = 100_000_000;
-/// Maximum number of cores: more than any machine has, and few enough that millicores fit in 32
-/// bits.
-pub(super) const CORES_MAX: u32 = 10_000;
-/// Maximum packet loss. At this rate, each packet is already sent ten times on average.
-const LOSS_MAX: f64 = 0.9;
-/// Maximum probability that a batch system's reply is lost. Above it, a pool learns almost nothing
-/// about its jobs.
-const SILENCE_MAX: f64 = 0.5;
-/// Maximum fair-share weight, the same as for real projects.
-const WEIGHT_MAX: f64 = 1_000_000.0;
-/// Maximum share of unavailable machines. Below 1, so that a pool has some machines.
-const UNAVAILABLE_SHARE_MAX: f64 = 0.99;
-/// Minimum speed relative to the reference machine.
-const SPEED_MIN: f64 = 0.01;
-/// Maximum speed relative to the reference machine.
-const SPEED_MAX: f64 = 100.0;
-/// The maximum number of GPUs of a worker or task.
-pub(super) const GPUS_MAX: u32 = 1_000;
+impl LinkTable {
+    /// Returns the link, with `defaults` for the missing keys.
+    fn or(self, defaults: LinkSpec) -> LinkSpec {
+        LinkSpec {
+            latency: self.latency.unwrap_or(defaults.latency),
+            bandwidth: self.bandwidth.unwrap_or(defaults.bandwidth),
+            loss: self.loss.map_or(defaults.loss, |loss| loss.0),
+        }
+    }
+}
+
+impl PoolTable {
+    /// Returns the options for starting workers on demand, or `None` without `max_workers`.
+    fn on_demand(&self) -> Result<Option<OnDemandSpec>, Problem> {
+        let Some(max_workers) = self.max_workers.map(|workers| workers.0) else {
+            return Ok(None);
+        };
+        if let Some(workers) = self.min_workers.as_ref().filter(|min| min.get_ref().0 > max_workers)
+        {
+            let message = "`pool.min_workers`: must not be above `max_workers`";
+            return Err(Problem::new(workers.span(), message.to_owned()));
+        }
+        Ok(Some(OnDemandSpec {
+            max_workers,
+            sizes_jobs: self.size_jobs.unwrap_or(false),
+            min_workers: self.min_workers.as_ref().map_or(0, |workers| workers.get_ref().0),
+            backlog: self.backlog.map_or(2, |jobs| jobs.0),
+            queue_time: self.max_queue_time.map_or(Duration(Span::secs(86_400)), |time| time.0),
+            idle: self.idle_timeout.map_or(Duration(Span::secs(300)), |time| time.0),
+            refusal_chance: self.refuses.map_or(0.0, |chance| chance.0),
+            silence_chance: self.silent.map_or(0.0, |chance| chance.0),
+        }))
+    }
+}

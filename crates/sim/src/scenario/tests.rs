@@ -112,6 +112,33 @@ fn dotted_override_sets_one_table_and_bare_override_sets_all() {
 }
 
 #[test]
+fn bare_override_skips_tables_that_have_no_use_for_the_key() {
+    let text = format!(
+        "{SMALL}[[pool]]\nname = \"cloud\"\nmachines = 4\nmax_workers = 4\n\
+         [[work]]\nlist = \"run_time\\n60\\n\"\n[disk]\nfsync = \"1ms\"\n"
+    );
+    let overrides = [("backlog", "7"), ("tasks", "3"), ("disk", "50GB"), ("lasts", "3h")];
+
+    let scenario = Scenario::load(&text, &to_overrides(&overrides), &mut no_files).unwrap();
+
+    let backlogs = scenario.pools.iter().map(|pool| pool.on_demand.map(|spec| spec.backlog));
+    assert_eq!(Vec::from_iter(backlogs), [None, Some(7)]);
+    assert_eq!(Vec::from_iter(scenario.work.iter().map(|work| work.tasks)), [3, 1]);
+    assert_eq!(scenario.pools[0].disk, Bytes(50_000_000_000));
+    assert_eq!(scenario.disk.fsync.mean(), Span::millis(1));
+    assert!(scenario.pools[0].outages.is_none());
+}
+
+#[test]
+fn override_creates_an_optional_table() {
+    let overrides = to_overrides(&[("costs.task", "1ms")]);
+    for text in [SMALL.to_owned(), format!("costs = \"measured\"\n{SMALL}")] {
+        let scenario = Scenario::load(&text, &overrides, &mut no_files).unwrap();
+        assert_eq!(scenario.costs, Some(Costs { task: Span::millis(1), ..Costs::MEASURED }));
+    }
+}
+
+#[test]
 fn later_override_wins_and_none_removes_a_key() {
     let load = |overrides: &[(&str, &str)]| {
         Scenario::load(SMALL, &to_overrides(overrides), &mut no_files).unwrap()

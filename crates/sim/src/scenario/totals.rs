@@ -3,7 +3,8 @@
 
 use muster_proto::limits::CHILDREN_MAX;
 
-use super::parse::{InvalidScenario, SourceLocation, TASKS_MAX};
+use super::parse::{NOWHERE, Problem};
+use super::values::TASKS_MAX;
 use super::{EventAction, EventSpec, PoolSpec, Scenario};
 
 impl Scenario {
@@ -81,7 +82,7 @@ fn apply_total_workers(scenario: &mut Scenario) {
 
 /// Converts `total_workers` to workers per site, and `tasks_per_worker` to a number of tasks. Also
 /// shrinks pools that have more permanent workers than their foreman or masters can accept.
-pub(super) fn resolve_totals(scenario: &mut Scenario) -> Result<(), InvalidScenario> {
+pub(super) fn resolve_totals(scenario: &mut Scenario) -> Result<(), Problem> {
     apply_total_workers(scenario);
     let workers = scenario.initial_workers();
     let masters = scenario.masters.iter().map(|master| master.count).sum::<u32>();
@@ -95,7 +96,7 @@ pub(super) fn resolve_totals(scenario: &mut Scenario) -> Result<(), InvalidScena
                 "`tasks_per_worker` gives {} tasks for the {workers} workers that start at once; it must give 1 to {TASKS_MAX}",
                 work.tasks
             );
-            return Err(SourceLocation::Whole.error(message));
+            return Err(Problem::new(NOWHERE, message));
         }
     }
     for pool in

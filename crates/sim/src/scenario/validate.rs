@@ -5,20 +5,20 @@
 //! above 1, the members are named with a numeric suffix, such as `campus1` and `campus2`.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
-use super::parse::{InvalidScenario, SourceLocation};
-use super::suggestions::suggest;
+use toml::Spanned;
+
+use super::parse::Problem;
 use super::{EventAction, JobKind, MasterSpec, PoolSpec, Scenario, SiteSpec, WorkSpec};
 
 /// A name that must refer to another part of the scenario.
 #[derive(Debug)]
-pub(super) struct Reference<'d> {
-    /// The position of the reference.
-    pub location: SourceLocation<'d>,
+pub(super) struct Reference {
     /// The key that contains the reference, for error messages.
-    pub origin: String,
+    pub key: String,
     pub kind: ReferenceKind,
-    pub name: String,
+    pub name: Spanned<String>,
 }
 
 /// What a reference must refer to.
@@ -40,19 +40,14 @@ pub(super) enum ReferenceKind {
     OneProcess,
 }
 
-/// Validates a scenario. `entries` gives the kind and the location of each table, in order. The
-/// kind of a `[[site]]` table is `"site"`, for example. An error points to the offending table or
-/// reference.
+/// Validates a scenario. `spans` has the positions of the tables of each kind, such as `"site"`. An
+/// error points to the offending table or reference.
 pub(super) fn validate(
     scenario: &Scenario,
-    entries: &[(&'static str, SourceLocation<'_>)],
-    references: &[Reference<'_>],
-) -> Result<(), InvalidScenario> {
-    let mut locations: BTreeMap<&str, Vec<SourceLocation<'_>>> = BTreeMap::new();
-    for (table_kind, location) in entries {
-        locations.entry(table_kind).or_default().push(*location);
-    }
-    let validator = Validator { scenario, locations };
+    spans: BTreeMap<&'static str, Vec<Range<usize>>>,
+    references: &[Reference],
+) -> Result<(), Problem> {
+    let validator = Validator { scenario, spans };
     validator.check_names()?;
     for reference in references {
         validator.check_reference(reference)?;
@@ -62,21 +57,18 @@ pub(super) fn validate(
     validator.check_work()
 }
 
-struct Validator<'s, 'd> {
+struct Validator<'s> {
     scenario: &'s Scenario,
-    /// The locations of the tables, by kind of table, such as `"site"`.
-    locations: BTreeMap<&'s str, Vec<SourceLocation<'d>>>,
+    spans: BTreeMap<&'static str, Vec<Range<usize>>>,
 }
 
-impl Validator<'_, '_> {
-    fn error_at(&self, table_kind: &str, index: usize, message: String) -> InvalidScenario {
-        let kind_locations = self.locations.get(table_kind);
-        let location = kind_locations.and_then(|kind_locations| kind_locations.get(index));
-        location.copied().unwrap_or(SourceLocation::Whole).error(message)
+impl Validator<'_> {
+    fn error_at(&self, table_kind: &str, index: usize, message: String) -> Problem {
+        Problem::new(self.spans[table_kind][index].clone(), message)
     }
 
     /// Checks that names are unique, including the numbered names of a group's members.
-    fn check_names(&self) -> Result<(), InvalidScenario> {
+    fn check_names(&self) -> Result<(), Problem> {
         let Scenario { masters, sites, pools, .. } = self.scenario;
         let masters = masters.iter().map(|master| (master.name.as_str(), master.count));
         let sites = sites.iter().map(|site| (site.name.as_str(), site.count));
@@ -110,9 +102,9 @@ impl Validator<'_, '_> {
         Ok(())
     }
 
-    fn check_reference(&self, reference: &Reference<'_>) -> Result<(), InvalidScenario> {
+    fn check_reference(&self, reference: &Reference) -> Result<(), Problem> {
         let Scenario { masters, sites, pools, .. } = self.scenario;
-        let name = reference.name.as_str();
+        let name = reference.name.get_ref().as_str();
         let site_groups = || sites.iter().map(|site| (site.name.as_str(), site.count));
         let master_groups = || masters.iter().map(|master| (master.name.as_str(), master.count));
         let names_one_member = |(group, count): (&str, u32)| is_member_name(name, group, count);
@@ -133,11 +125,10 @@ impl Validator<'_, '_> {
         if exists {
             return Ok(());
         }
-        let origin = &reference.origin;
+        let key = &reference.key;
         let hint = self.suggestion_for(name, reference.kind);
-        let message =
-            format!("{origin} is `{name}`, and there is no {expected} of that name{hint}");
-        Err(reference.location.error(message))
+        let message = format!("`{key}`: there is no {expected} named `{name}`{hint}");
+        Err(Problem::new(reference.name.span(), message))
     }
 
     /// Returns a suggestion for a name that refers to nothing.
@@ -168,14 +159,17 @@ impl Validator<'_, '_> {
             return format!(", but `{group}1` to `{group}{count}`");
         }
         if groups.iter().any(|(group, count)| *group == name && *count == 0) {
-            ", for its count is 0".to_owned()
+            ", because its count is 0".to_owned()
+        } else if groups.is_empty() {
+            String::new()
         } else {
-            format!("; {}", suggest(name, groups.iter().map(|(group, _)| *group)))
+            let names = Vec::from_iter(groups.iter().map(|(group, _)| *group));
+            format!(", only `{}`", names.join("`, `"))
         }
     }
 
     /// Checks that each chain of foremen ends at a master.
-    fn check_hierarchy(&self) -> Result<(), InvalidScenario> {
+    fn check_hierarchy(&self) -> Result<(), Problem> {
         for (index, site) in self.scenario.sites.iter().enumerate() {
             if self.root_masters(site).is_none() {
                 let message = format!(
@@ -206,7 +200,7 @@ impl Validator<'_, '_> {
     }
 
     /// Checks that each pool starts workers, and that a pool at a site has no `link` of its own.
-    fn check_pools(&self) -> Result<(), InvalidScenario> {
+    fn check_pools(&self) -> Result<(), Problem> {
         for (index, pool) in self.scenario.pools.iter().enumerate() {
             if let (Some(site), Some(_)) = (&pool.site, &pool.link) {
                 let message = format!(
@@ -236,7 +230,7 @@ impl Validator<'_, '_> {
     }
 
     /// Checks that each task fits some worker of its master.
-    fn check_work(&self) -> Result<(), InvalidScenario> {
+    fn check_work(&self) -> Result<(), Problem> {
         for (index, work) in self.scenario.work.iter().enumerate() {
             let masters = self.scenario.masters.iter().filter(|master| match &work.master {
                 Some(name) => *name == master.name,

@@ -1,70 +1,68 @@
-//! Parses a scenario's `[[work]]` table. Its keys are named after the options of `muster submit`.
+//! Converts a scenario's `[[work]]` table. Its keys are named after the options of `muster submit`.
 //!
 //! A table describes either a number of similar tasks, or a job list (keys `from` and `list`). Each
 //! job of a list becomes one task. A `JobKind` holds the category and the resource needs that
 //! several jobs share.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
-use muster_proto::limits::PREFERRED_MAX;
-use muster_proto::nodes::NODES_MAX;
 use muster_proto::served_people::OWNER;
 use muster_proto::task::Algorithm;
+use toml::Spanned;
 
-use super::parse::{CORES_MAX, GPUS_MAX, InvalidScenario, TASKS_MAX};
-use super::table_reader::TableReader;
+use super::parse::{Loader, Problem, require};
+use super::tables::WorkTable;
 use super::validate::ReferenceKind;
-use super::{Bytes, Dist, Duration, JobKind, JobList, PoolSpec, WorkSpec, category_name};
+use super::values::Name;
+use super::{Bytes, Dist, Duration, JobKind, JobList, PoolSpec, WorkSpec, category_name, job_list};
 
-/// Remarks for the user about keys that have no effect, and about assumptions.
-type Notes = Vec<&'static str>;
-
-/// Parses one `[[work]]` table.
-pub(super) fn read(
-    mut keys: TableReader<'_, '_>,
+/// Converts the `[[work]]` table with this index.
+pub(super) fn build_work(
+    loader: &mut Loader<'_>,
+    index: usize,
+    work: Spanned<WorkTable>,
     pools: &[PoolSpec],
-) -> Result<(WorkSpec, Notes), InvalidScenario> {
-    let has_list = keys.has("from") || keys.has("list");
-    let category = if has_list {
-        keys.name("category")?.unwrap_or_else(|| "jobs".to_owned())
-    } else {
-        keys.require("category", TableReader::name)?
-    };
-    let mut spec = read_settings(&mut keys, category)?;
-    let mut notes = Notes::new();
-    if spec.algorithm == Some(Algorithm::PreferredHosts) && spec.preferred.is_empty() {
-        notes.push("the algorithm `hosts` acts like `fcfs`, because `prefer` names no host");
+) -> Result<WorkSpec, Problem> {
+    let span = work.span();
+    let mut work = work.into_inner();
+    for (has_both, keys) in [
+        (work.fast_abort.is_some() && work.speculate.is_some(), "`fast_abort` and `speculate`"),
+        (work.tasks.is_some() && work.tasks_per_worker.is_some(), "`tasks` and `tasks_per_worker`"),
+    ] {
+        if has_both {
+            let message = format!("`work`: has both {keys}; the value `none` removes a key");
+            return Err(Problem::new(span, message));
+        }
     }
-    if has_list {
-        let defaults = spec.default_kind();
-        let mut list = match keys.jobs("from", &defaults)? {
-            Some(list) => list,
-            None => keys.require("list", |keys, key| keys.inline_jobs(key, &defaults))?,
-        };
-        if keys.boolean("whole_jobs")? == Some(true) {
+    let run_time = loader.build_dist("work.run", work.run.take())?;
+    let mut spec = WorkSpec { table: index, ..build_settings(loader, &work) };
+    if spec.algorithm == Some(Algorithm::PreferredHosts) && spec.preferred.is_empty() {
+        loader
+            .notes
+            .insert("the algorithm `hosts` acts like `fcfs`, because `prefer` names no host");
+    }
+    if let Some(mut list) = read_list(loader, &work, &spec.default_kind())? {
+        if work.whole_jobs {
             list.span_nodes();
         } else {
             list.split_by_node(&|kind| pools.iter().any(|pool| has_resources_for(pool, kind)));
         }
-        notes.extend(read_run_times(&mut keys, &mut spec, &mut list)?);
-        (spec.tasks, spec.jobs) = (list.jobs.len() as u64, Some(Arc::new(list)));
-        notes.extend(notes_on_files(&spec));
+        loader.notes.extend(fill_run_times(&work, &span, &mut list, run_time.as_ref())?);
+        spec.run_time = run_time.unwrap_or(spec.run_time);
+        spec.tasks = list.jobs.len() as u64;
+        spec.jobs = Some(Arc::new(list));
+        loader.notes.extend(notes_on_files(&spec));
     } else {
-        spec.tasks_per_worker = keys.count("tasks_per_worker", 1..=TASKS_MAX)?;
-        if spec.tasks_per_worker.is_none() {
-            spec.tasks = keys.require("tasks", |keys, key| keys.count(key, 1..=TASKS_MAX))?.into();
-        } else if keys.count("tasks", 1..=TASKS_MAX)?.is_some() {
-            return Err(keys.table_error(
-                "has both `tasks` and `tasks_per_worker`; the value `none` removes a key",
-            ));
-        }
-        spec.run_time = keys.require("run", TableReader::dist)?;
+        require(work.category, &span, "work", "category")?;
+        require(work.tasks.or(work.tasks_per_worker), &span, "work", "tasks")?;
+        spec.run_time = require(run_time, &span, "work", "run")?;
     }
     if spec.kinds().iter().any(|kind| exceeds_every_walltime(pools, kind)) {
-        notes.push("some tasks never start, because their time limit is too long for the `walltime` of every suitable pool");
+        loader.notes.insert("some tasks never start, because their time limit is too long for the `walltime` of every suitable pool");
     }
-    keys.finish().map(|()| (spec, notes))
+    Ok(spec)
 }
 
 /// Whether a pool has the nodes, cores, GPUs and memory for a job.
@@ -86,80 +84,85 @@ fn exceeds_every_walltime(pools: &[PoolSpec], kind: &JobKind) -> bool {
     })
 }
 
-/// Reads all keys except the tasks and their run times.
-fn read_settings(
-    keys: &mut TableReader<'_, '_>,
-    category: String,
-) -> Result<WorkSpec, InvalidScenario> {
-    let fast_abort = keys.number("fast_abort", 1.0..=FAST_ABORT_MAX)?;
-    let speculate = keys.number("speculate", 1.0..=FAST_ABORT_MAX)?;
-    if fast_abort.is_some() && speculate.is_some() {
-        return Err(keys
-            .table_error("has both `fast_abort` and `speculate`; the value `none` removes a key"));
-    }
-    let preferred = keys.texts("prefer")?.unwrap_or_default();
-    if preferred.len() > PREFERRED_MAX {
-        return Err(
-            keys.table_error(&format!("may prefer at most {PREFERRED_MAX} sites and machines"))
-        );
-    }
-    let checkpoint_interval = keys.nonzero_duration("checkpoint_every")?;
-    Ok(WorkSpec {
-        // The callers fill in `table`, the tasks and their run times.
+/// Converts all keys except the job list and the run times.
+fn build_settings(loader: &mut Loader<'_>, work: &WorkTable) -> WorkSpec {
+    let name = |name: &Option<Name>| name.as_ref().map(|name| name.0.clone());
+    WorkSpec {
         table: 0,
-        master: keys.reference("master", ReferenceKind::Masters)?,
-        tasks: 0,
-        tasks_per_worker: None,
-        at: keys.duration("at")?.unwrap_or_default(),
-        after: keys.name("after")?,
-        category,
-        cores: keys.count("cores", 1..=CORES_MAX)?.unwrap_or(1),
-        gpus: keys.count("gpus", 0..=GPUS_MAX)?.unwrap_or(0),
-        nodes: keys.count("nodes", 1..=NODES_MAX)?.filter(|nodes| *nodes > 1).unwrap_or(0),
-        time_limit: keys.nonzero_duration("time_limit")?,
-        submitter: keys.name("submitter")?.filter(|name| name != OWNER),
-        memory: keys.bytes("memory")?.unwrap_or_default(),
+        master: work
+            .master
+            .clone()
+            .map(|name| loader.refer("work.master", ReferenceKind::Masters, name)),
+        tasks: work.tasks.map_or(0, |tasks| tasks.0.into()),
+        tasks_per_worker: work.tasks_per_worker.map(|tasks| tasks.0),
+        at: work.at,
+        after: name(&work.after),
+        category: name(&work.category).unwrap_or_else(|| "jobs".to_owned()),
+        cores: work.cores.map_or(1, |cores| cores.0),
+        gpus: work.gpus.map_or(0, |gpus| gpus.0),
+        nodes: work.nodes.map(|nodes| nodes.0).filter(|nodes| *nodes > 1).unwrap_or(0),
+        time_limit: work.time_limit.map(|limit| limit.0),
+        submitter: name(&work.submitter).filter(|name| name != OWNER),
+        memory: work.memory,
         run_time: Dist::Fixed(Duration::default()),
         jobs: None,
-        failure_probability: keys.number("fails", 0.0..=1.0)?.unwrap_or(0.0),
-        hang_probability: keys.number("hangs", 0.0..=1.0)?.unwrap_or(0.0),
-        // These two casts cannot truncate, because the ranges are checked first.
-        retries: keys.count("retries", 0..=65_535)?.unwrap_or(0) as u16,
-        priority: keys.integer("priority", i32::MIN.into()..=i32::MAX.into())?.unwrap_or(0) as i32,
-        fast_abort: fast_abort.or(speculate),
-        speculation: speculate.is_some(),
-        algorithm: keys
-            .one_of("algorithm", &Algorithm::ALL)?
-            .or(preferred.first().map(|_| Algorithm::PreferredHosts)),
-        preferred,
-        running_max: keys.count("jobs", 1..=TASKS_MAX)?,
-        checkpoint_bytes: keys.bytes("checkpoint")?.or(checkpoint_interval.map(|_| Bytes(1))),
-        checkpoint_interval,
-        keeps_intermediates: keys.boolean("site_outputs")?.unwrap_or(false),
-        shared_inputs: keys.file_sizes("shared_inputs")?.unwrap_or_default(),
-        own_input_bytes: keys.bytes("own_input")?.unwrap_or_default(),
-        output_bytes: keys.bytes("output")?.unwrap_or_default(),
-    })
+        failure_probability: work.fails.map_or(0.0, |chance| chance.0),
+        hang_probability: work.hangs.map_or(0.0, |chance| chance.0),
+        retries: work.retries.map_or(0, |retries| retries.0),
+        priority: work.priority.map_or(0, |priority| priority.0),
+        fast_abort: work.fast_abort.or(work.speculate).map(|factor| factor.0),
+        speculation: work.speculate.is_some(),
+        algorithm: work.algorithm.map(|algorithm| algorithm.0).or(work
+            .prefer
+            .0
+            .first()
+            .map(|_| Algorithm::PreferredHosts)),
+        preferred: work.prefer.0.clone(),
+        running_max: work.jobs.map(|jobs| jobs.0),
+        checkpoint_bytes: work.checkpoint.or(work.checkpoint_every.map(|_| Bytes(1))),
+        checkpoint_interval: work.checkpoint_every.map(|interval| interval.0),
+        keeps_intermediates: work.site_outputs,
+        shared_inputs: work.shared_inputs.0.clone(),
+        own_input_bytes: work.own_input,
+        output_bytes: work.output,
+    }
 }
 
-/// Reads the run times for listed jobs that have none. The key `runs` gives a run time per
-/// category, and the key `run` gives a distribution for all other categories. Returns a note if the
-/// list's own run times take precedence over these keys.
-fn read_run_times(
-    keys: &mut TableReader<'_, '_>,
-    spec: &mut WorkSpec,
+/// Reads the job list from the file in `from`, or from the text in `list`.
+fn read_list(
+    loader: &mut Loader<'_>,
+    work: &WorkTable,
+    defaults: &JobKind,
+) -> Result<Option<JobList>, Problem> {
+    let list = match (&work.from, &work.list) {
+        (Some(file), _) => loader.read_file("work.from", file, |text| {
+            let list = job_list::read(file.get_ref(), text, defaults);
+            Ok((list.map_err(|cause| cause.to_string())?, None))
+        })?,
+        (None, Some(text)) => job_list::read("list", text.get_ref(), defaults)
+            .map_err(|cause| Problem::new(text.span(), format!("`work.list`: {cause}")))?,
+        (None, None) => return Ok(None),
+    };
+    Ok(Some(list))
+}
+
+/// Sets the run times of listed jobs that have none. The key `runs` gives a run time per category,
+/// and the key `run` gives `default_dist` for all other categories. Returns a note if the list's
+/// own run times take precedence over these keys.
+fn fill_run_times(
+    work: &WorkTable,
+    span: &Range<usize>,
     list: &mut JobList,
-) -> Result<Option<&'static str>, InvalidScenario> {
-    let default_dist = keys.dist("run")?;
+    default_dist: Option<&Dist>,
+) -> Result<Option<&'static str>, Problem> {
     let mut by_category = BTreeMap::new();
-    for (name, Duration(run_time)) in keys.durations("runs")?.unwrap_or_default() {
-        let category = category_name(&name);
+    for (name, Duration(run_time)) in &work.runs {
+        let category = category_name(name.get_ref());
         if list.kinds.iter().all(|kind| kind.category != category) {
-            return Err(keys.table_error(&format!(
-                "has `{name}` in `runs`, but its list has no such category"
-            )));
+            let message = format!("`work.runs`: the list has no category `{name}`");
+            return Err(Problem::new(name.span(), message));
         }
-        by_category.insert(category, run_time);
+        by_category.insert(category, *run_time);
     }
     let mut is_overridden = false;
     for job in &mut list.jobs {
@@ -168,15 +171,14 @@ fn read_run_times(
         if !job.is_untimed {
             is_overridden |= category_run_time.is_some() || default_dist.is_some();
         } else if let Some(run_time) = category_run_time {
-            (job.run_time, job.is_untimed) = (*run_time, false);
+            job.run_time = *run_time;
+            job.is_untimed = false;
         } else if default_dist.is_none() {
-            return Err(keys.table_error(&format!(
-                "has tasks without a run time; give `run`, or `runs = {{ {category} = \"5min\" }}`"
-            )));
+            let message = format!(
+                "`work`: has tasks without a run time; give `run`, or `runs = {{ {category} = \"5min\" }}`"
+            );
+            return Err(Problem::new(span.clone(), message));
         }
-    }
-    if let Some(default_dist) = default_dist {
-        spec.run_time = default_dist;
     }
     Ok(is_overridden.then_some(
         "tasks whose list or log has a run time keep it; `run` and `runs` are for the others",
@@ -184,8 +186,8 @@ fn read_run_times(
 }
 
 /// Returns notes that tell the user how the sizes of a job list's files are chosen.
-fn notes_on_files(work: &WorkSpec) -> Notes {
-    let mut notes = Notes::new();
+fn notes_on_files(work: &WorkSpec) -> Vec<&'static str> {
+    let mut notes = Vec::new();
     let links = work.listed().iter().flat_map(|job| &job.links);
     let mut files = links.flat_map(|links| links.inputs.iter().chain(&links.outputs));
     if work.own_input_bytes.0.max(work.output_bytes.0) > 0
@@ -200,8 +202,3 @@ fn notes_on_files(work: &WorkSpec) -> Notes {
     }
     notes
 }
-
-/// Maximum value of `fast_abort` and `speculate`, which say how many times longer than usual a task
-/// may run before it counts as a straggler. The limit is far above any useful value, and small
-/// enough to store as a percentage.
-const FAST_ABORT_MAX: f64 = 10_000.0;

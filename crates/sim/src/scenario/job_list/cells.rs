@@ -1,8 +1,10 @@
 //! Parses the durations, dates and sizes in the cells of a job list.
 
+use jiff::civil::Time;
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::Offset;
 use muster_proto::Span;
 use muster_proto::text::quantity::{self, BYTES_MAX, InvalidValue, SPAN_MAX};
-use toml::value::{Datetime, Offset};
 
 /// Parses a duration as `--time-limit` does, for example `90`, `1h30m` or `2-12:00:00`. A cell may
 /// also contain zero, or a number with an exponent.
@@ -41,27 +43,10 @@ pub(in crate::scenario) fn time_origin(first: Span) -> Span {
     if first > Span::secs(365 * 86_400) { first } else { Span::ZERO }
 }
 
-/// Parses a date with TOML's parser, because this crate must not depend on a library with a clock.
-/// A date without an offset counts as UTC.
+/// Parses an ISO 8601 date. A date without an offset counts as UTC.
 fn parse_date(text: &str) -> Option<Span> {
-    let Datetime { date, time, offset } = text.parse().ok()?;
-    let date = date?;
-    // Count years from March, so that the leap day comes last and needs no special case.
-    let year = i64::from(date.year) - i64::from(date.month < 3);
-    // From March on, the month lengths repeat every five months, which have 153 days.
-    let day_of_year = (153 * ((i64::from(date.month) + 9) % 12) + 2) / 5 + i64::from(date.day);
-    let days = year * 365 + year / 4 - year / 100 + year / 400 + day_of_year - DAYS_BEFORE_1970;
-    let mut seconds = days as f64 * 86_400.0;
-    if let Some(time) = time {
-        seconds += f64::from(time.hour) * 3_600.0 + f64::from(time.minute) * 60.0;
-        seconds +=
-            f64::from(time.second.unwrap_or(0)) + f64::from(time.nanosecond.unwrap_or(0)) / 1e9;
-    }
-    if let Some(Offset::Custom { minutes }) = offset {
-        seconds -= f64::from(minutes) * 60.0;
-    }
-    seconds_to_span(seconds)
+    let pieces = Pieces::parse(text).ok()?;
+    let time = pieces.date().to_datetime(pieces.time().unwrap_or(Time::MIN));
+    let instant = pieces.to_numeric_offset().unwrap_or(Offset::UTC).to_timestamp(time).ok()?;
+    seconds_to_span(instant.as_duration().as_secs_f64())
 }
-
-/// The day number of 1 January 1970, counting 1 March of year 0 as day 1.
-const DAYS_BEFORE_1970: i64 = 719_469;

@@ -9,8 +9,8 @@ use super::{
     InvalidJobs, JobKind, ListedTask, NamedFile, ParsedJob, ParsedJobs, TaskNames, category_name,
     job_log, sacct,
 };
-use crate::scenario::parse::{CORES_MAX, GPUS_MAX};
 use crate::scenario::rows::{Column, InvalidRow, Row, csv_records, numbered};
+use crate::scenario::values::{CORES_MAX, GPUS_MAX};
 
 /// The accepted names of the run time column. Error messages suggest the first.
 const RUN_TIME: [&str; 9] = [
