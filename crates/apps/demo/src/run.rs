@@ -79,7 +79,6 @@ impl<'a> Run<'a> {
     }
 
     pub fn into_parts(self) -> (Exchange, Record) {
-        self.progress.clear();
         (self.rounds.exchange().clone(), self.record)
     }
 

@@ -1,9 +1,9 @@
 //! Shows a run's progress: bars on a terminal, and otherwise a line every ten seconds.
 
-use std::env;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::time::Duration;
 
+use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use muster_host::clock::Clock;
 use muster_proto::{Span, Time};
 use muster_report::amounts;
@@ -27,13 +27,25 @@ enum Style {
     Silent,
     /// A line every ten seconds.
     Lines,
-    /// Bars that are redrawn in place.
-    Bars {
-        /// Number of lines currently on the screen; 0 while the bars are erased.
-        drawn: usize,
-        /// The latest text of the bars, which `restore` draws again after they were erased.
-        lines: Vec<String>,
-    },
+    Bars(Bars),
+}
+
+/// Lines on a terminal that are redrawn in place.
+#[derive(Debug, Default)]
+struct Bars {
+    /// Hidden while the lines are not on the screen.
+    screen: MultiProgress,
+    lines: Vec<ProgressBar>,
+}
+
+/// The contents of one line: a bar between a name and a text, or only the text.
+#[derive(Debug, Default)]
+struct Line {
+    name: String,
+    done: u64,
+    /// `None` for a line without a bar.
+    total: Option<u64>,
+    text: String,
 }
 
 impl ProgressPrinter {
@@ -44,12 +56,8 @@ impl ProgressPrinter {
 
     /// Creates a display with bars if standard error is a terminal, and with plain lines otherwise.
     pub fn detect(clock: Clock) -> ProgressPrinter {
-        let dumb = env::var_os("TERM").is_some_and(|term| term == "dumb");
-        let style = if io::stderr().is_terminal() && !dumb {
-            Style::Bars { drawn: 0, lines: Vec::new() }
-        } else {
-            Style::Lines
-        };
+        let is_plain = ProgressDrawTarget::stderr().is_hidden();
+        let style = if is_plain { Style::Lines } else { Style::Bars(Bars::default()) };
         ProgressPrinter::new(clock, style)
     }
 
@@ -61,7 +69,7 @@ impl ProgressPrinter {
     /// Returns the time between updates.
     pub fn interval(&self) -> Duration {
         match self.style {
-            Style::Bars { .. } => Duration::from_millis(200),
+            Style::Bars(_) => Duration::from_millis(200),
             Style::Silent | Style::Lines => Duration::from_secs(1),
         }
     }
@@ -74,7 +82,7 @@ impl ProgressPrinter {
     /// Returns whether the next update needs a fresh status from the master.
     pub fn needs_status(&self) -> bool {
         match self.style {
-            Style::Bars { .. } => true,
+            Style::Bars(_) => true,
             Style::Lines => self.clock.now().since(self.last_line_at) >= LINE_INTERVAL,
             Style::Silent => false,
         }
@@ -94,55 +102,92 @@ impl ProgressPrinter {
         } else {
             String::new()
         };
-        let text = match &mut self.style {
-            Style::Silent => return,
-            // Skip the redraw during an ssh login, because it would erase the password prompt.
-            // Later bars start below the prompt.
-            Style::Bars { drawn, .. } if muster_session::connect::ssh_login::is_logging_in() => {
-                *drawn = 0;
-                return;
-            }
-            Style::Lines => {
-                if now.since(self.last_line_at) < LINE_INTERVAL {
-                    return;
+        let elapsed = now.since(self.started);
+        match &mut self.style {
+            // A redraw during an ssh login would erase the password prompt. Later bars start below
+            // the prompt.
+            Style::Bars(bars) if muster_session::connect::ssh_login::is_logging_in() => bars.hide(),
+            Style::Bars(bars) => {
+                let mut lines = build_lines(tally, elapsed);
+                if !upload_note.is_empty() {
+                    lines.push(Line { text: upload_note, ..Line::default() });
                 }
+                bars.update(lines);
+            }
+            Style::Lines if now.since(self.last_line_at) >= LINE_INTERVAL => {
                 self.last_line_at = now;
                 let waiting = tally.waiting_note().map(|note| format!(";{note}"));
                 let waiting = waiting.unwrap_or_default();
-                format!("{}{upload_note}{waiting}\n", totals(tally, now.since(self.started)))
+                write_stderr(&format!("{}{upload_note}{waiting}\n", totals(tally, elapsed)));
             }
-            Style::Bars { drawn, lines: last_lines } => {
-                let mut lines = bars(tally, now.since(self.started), terminal_width());
-                lines.extend(Some(upload_note).filter(|upload_note| !upload_note.is_empty()));
-                let text = redraw(*drawn, &lines);
-                *drawn = lines.len();
-                *last_lines = lines;
-                text
-            }
-        };
-        write_stderr(&text);
+            Style::Lines | Style::Silent => {}
+        }
     }
 
     /// Redraws the bars below other output. `is_line_ended` says whether that output ended in a
     /// newline.
     pub fn restore(&mut self, is_line_ended: bool) {
-        if let Style::Bars { drawn, lines } = &mut self.style
-            && *drawn == 0
+        if let Style::Bars(bars) = &self.style
+            && bars.screen.is_hidden()
         {
-            let line_end = if is_line_ended { "" } else { "\n" };
-            write_stderr(&format!("{line_end}{}", redraw(0, lines)));
-            *drawn = lines.len();
+            if !is_line_ended {
+                write_stderr("\n");
+            }
+            bars.draw();
         }
     }
 
     /// Removes the bars, so that something else can be printed.
     pub fn clear(&mut self) {
-        if let Style::Bars { drawn, .. } = &mut self.style
-            && *drawn > 0
-        {
-            write_stderr(&erase(*drawn));
-            *drawn = 0;
+        if let Style::Bars(bars) = &self.style {
+            // Ignore errors, because progress is optional.
+            let _ = bars.screen.clear();
+            bars.hide();
         }
+    }
+}
+
+impl Bars {
+    fn update(&mut self, lines: Vec<Line>) {
+        // The library formats a line only while it is visible.
+        self.draw();
+        for extra in self.lines.drain(lines.len().min(self.lines.len())..) {
+            self.screen.remove(&extra);
+        }
+        self.lines.resize_with(lines.len(), || self.screen.add(ProgressBar::no_length()));
+        for (bar, line) in self.lines.iter().zip(lines) {
+            let template = line.total.map_or("{wide_msg}", |_| " {prefix}{bar:20}  {wide_msg}");
+            let style = ProgressStyle::with_template(template).expect("the template is valid");
+            bar.set_style(style.progress_chars("# "));
+            bar.update(|state| {
+                state.set_len(line.total.unwrap_or(0).max(1));
+                state.set_pos(line.done);
+            });
+            bar.set_prefix(line.name);
+            bar.set_message(line.text);
+        }
+        self.draw();
+    }
+
+    fn draw(&self) {
+        if self.screen.is_hidden() {
+            self.screen.set_draw_target(ProgressDrawTarget::stderr());
+        }
+        if let Some(last) = self.lines.last() {
+            last.force_draw();
+        }
+    }
+
+    /// Stops drawing, and leaves the screen as it is.
+    fn hide(&self) {
+        self.screen.set_draw_target(ProgressDrawTarget::hidden());
+    }
+}
+
+impl Drop for Bars {
+    /// Keeps the library from erasing lines, which may by now hold other output.
+    fn drop(&mut self) {
+        self.hide();
     }
 }
 
@@ -151,52 +196,33 @@ fn write_stderr(text: &str) {
     let _written = io::stderr().lock().write_all(text.as_bytes());
 }
 
-/// Returns the control sequence that moves up by `lines` and erases everything below.
-fn erase(lines: usize) -> String {
-    match lines {
-        0 => String::new(),
-        lines => format!("\r\x1b[{lines}A\x1b[J"),
-    }
-}
-
-/// Returns the terminal output that replaces the last `drawn` lines. Overwrites them in place to
-/// avoid flicker.
-fn redraw(drawn: usize, lines: &[String]) -> String {
-    let cursor_up = match drawn {
-        0 => String::new(),
-        lines => format!("\r\x1b[{lines}A"),
-    };
-    let lines: String = lines.iter().map(|line| format!("{line}\x1b[K\n")).collect();
-    format!("{cursor_up}{lines}\x1b[J")
-}
-
 /// Returns the lines to draw: a bar per site if there are several sites, and a bar for the total.
-fn bars(tally: &Tally, elapsed: Span, width: usize) -> Vec<String> {
-    let mut lines: Vec<String> = Vec::new();
+fn build_lines(tally: &Tally, elapsed: Span) -> Vec<Line> {
+    let mut lines = Vec::new();
     let name_width = tally.sites().map(|(name, _)| name.chars().count()).max();
     let name_width = name_width.unwrap_or(0).clamp(3, 20);
     let has_several_sites = tally.sites().count() > 1;
     for (name, site) in tally.sites().filter(|_| has_several_sites).take(SITES_SHOWN_MAX) {
         let assigned = site.done + site.running;
-        let bar = bar(site.done, assigned);
-        lines.push(format!(
-            " {:name_width$}  {bar}  {}/{assigned}",
-            escape_control(name),
-            site.done
-        ));
+        lines.push(Line {
+            name: format!("{:name_width$}  ", escape_control(name)),
+            done: site.done,
+            total: Some(assigned),
+            text: format!("{}/{assigned}", site.done),
+        });
     }
     let name = if has_several_sites { format!("{:name_width$}  ", "all") } else { String::new() };
-    lines.push(format!(" {name}{}  {}", bar(tally.done(), tally.total), totals(tally, elapsed)));
+    lines.push(Line {
+        name,
+        done: tally.done(),
+        total: Some(tally.total),
+        text: totals(tally, elapsed),
+    });
     // Show why tasks wait only after three seconds, because workers take a moment to connect.
-    lines.extend(tally.waiting_note().filter(|_| elapsed >= Span::secs(3)));
-    let truncate = |line: String| line.chars().take(width.saturating_sub(1)).collect();
-    lines.into_iter().map(truncate).collect()
-}
-
-fn bar(done: u64, total: u64) -> String {
-    let filled = (done * BAR_CHARS).checked_div(total).unwrap_or(0).min(BAR_CHARS);
-    let filled = usize::try_from(filled).unwrap_or(0);
-    format!("{:width$}", "#".repeat(filled), width = BAR_CHARS as usize)
+    if let Some(text) = tally.waiting_note().filter(|_| elapsed >= Span::secs(3)) {
+        lines.push(Line { text, ..Line::default() });
+    }
+    lines
 }
 
 /// Formats the task counts, the time left and the rate, which has one decimal below 10 per second.
@@ -222,18 +248,8 @@ fn format_remaining(seconds: f64) -> String {
     }
 }
 
-/// Returns the number of columns of the terminal.
-fn terminal_width() -> usize {
-    let size = rustix::termios::tcgetwinsize(io::stderr());
-    match size.map(|size| usize::from(size.ws_col)) {
-        Ok(0) | Err(_) => 80,
-        Ok(columns) => columns,
-    }
-}
-
 /// Smallest upload that is shown. Smaller uploads finish between two updates.
 const SENT_SHOWN_MIN: u64 = 10 << 20;
-const BAR_CHARS: u64 = 20;
 const LINE_INTERVAL: Span = Span::secs(10);
 /// Maximum number of per-site bars, so that the summary stays on the screen.
 const SITES_SHOWN_MAX: usize = 16;
@@ -243,18 +259,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bar_length_is_proportional_to_progress() {
-        assert_eq!(bar(0, 0), " ".repeat(20));
-        assert_eq!(bar(1, 2), format!("{}{}", "#".repeat(10), " ".repeat(10)));
-        assert_eq!(bar(9, 3), "#".repeat(20));
-    }
-
-    #[test]
-    fn lines_are_no_wider_than_the_terminal() {
+    fn each_site_has_a_line_with_its_name_escaped() {
         let mut tally = Tally::new(100);
-        tally.set_running("a\u{1b}[31m-very-long-name-of-a-site", 3);
-        for line in bars(&tally, Span::secs(2), 40) {
-            assert!(line.chars().count() < 40 && !line.contains('\u{1b}'), "{line:?}");
-        }
+        tally.set_running("a\u{1b}[31m", 3);
+        tally.set_running("b", 4);
+
+        let lines = build_lines(&tally, Span::secs(2));
+
+        assert_eq!(Vec::from_iter(lines.iter().map(|line| line.total)), [3, 4, 100].map(Some));
+        assert!(!lines[0].name.contains('\u{1b}'), "{lines:?}");
     }
 }

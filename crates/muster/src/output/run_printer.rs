@@ -316,7 +316,10 @@ impl RunObserver for RunPrinter {
         // `Diverged` means that a restored master has a different result than it delivered before.
         self.has_error |= matches!(event, RunEvent::Diverged(_)) && self.style == PrintStyle::Wait;
         match event {
-            RunEvent::Note(note) => eprintln!(" {note}"),
+            RunEvent::Note(note) => {
+                self.progress.clear();
+                eprintln!(" {note}");
+            }
             RunEvent::Warning(warning) | RunEvent::Diverged(warning) => {
                 self.progress.clear();
                 print_warnings([warning]);
