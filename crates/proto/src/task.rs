@@ -454,7 +454,9 @@ impl OutputFile {
         let pairs = self.name.parts().zip(name.parts());
         let mut pairs = pairs.take_while(|(pattern, _)| *pattern != "**");
         pairs.all(|(pattern, part)| {
-            pattern == part || crate::text::glob::matches_file_name(pattern, part)
+            pattern == part
+                || pattern.contains(['*', '?', '['])
+                    && crate::text::glob::NamePattern::new(pattern).matches(part)
         })
     }
 }

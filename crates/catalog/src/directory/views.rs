@@ -8,6 +8,7 @@ use std::ops::Bound;
 use muster_proto::Span;
 use muster_proto::catalog::{Change, Filter, ItemPage, Key, NamedItem, Pattern, Revision};
 use muster_proto::limits::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
+use muster_proto::text::glob::NamePattern;
 
 use super::Directory;
 use super::keys::encode;
@@ -44,7 +45,8 @@ impl Directory {
         let mut page = ItemPage { items: Vec::new(), next: None, revision: self.revision, age };
         let limit = (limit.max(1) as usize).min(PAGE_ITEMS_MAX);
         let mut bytes = 0;
-        for (key, item) in candidates.filter(|(key, _)| matches(&filter.names, &key.name)) {
+        let is_match = compile(&filter.names);
+        for (key, item) in candidates.filter(|(key, _)| is_match(&key.name)) {
             if page.items.len() >= limit || bytes >= PAGE_BYTES_MAX {
                 page.next = page.items.last().map(|named_item| named_item.key.name.clone());
                 break;
@@ -76,12 +78,13 @@ impl Directory {
         let mut changes = Vec::new();
         let mut complete_through = since.max(self.revision);
         let mut bytes = 0;
+        let is_match = compile(&filter.names);
         for change in self.changes.range(skipped..) {
             if changes.len() >= PAGE_ITEMS_MAX || bytes >= PAGE_BYTES_MAX {
                 complete_through = Revision(change.revision.0 - 1);
                 break;
             }
-            if change.key.kind == filter.kind && matches(&filter.names, &change.key.name) {
+            if change.key.kind == filter.kind && is_match(&change.key.name) {
                 bytes += encode(change).len();
                 changes.push(change.clone());
             }
@@ -90,10 +93,12 @@ impl Directory {
     }
 }
 
-fn matches(pattern: &Pattern, name: &str) -> bool {
-    match pattern {
-        Pattern::All => true,
-        Pattern::Prefix(prefix) => name.starts_with(prefix),
-        Pattern::Glob(glob) => muster_proto::text::glob::matches_wildcards(glob, name),
-    }
+/// Returns a test for the names that match `pattern`.
+fn compile(pattern: &Pattern) -> impl Fn(&str) -> bool {
+    let (prefix, glob) = match pattern {
+        Pattern::All => ("", None),
+        Pattern::Prefix(prefix) => (prefix.as_str(), None),
+        Pattern::Glob(glob) => ("", Some(NamePattern::of_wildcards(glob))),
+    };
+    move |name| name.starts_with(prefix) && glob.as_ref().is_none_or(|glob| glob.matches(name))
 }

@@ -1,72 +1,61 @@
-//! Matches names against glob patterns, in O(pattern length * name length) time.
+//! Matches names against glob patterns, by translating a shell's syntax for the `glob` crate.
 
-/// Returns whether `name` matches `pattern` under shell rules: `*` matches any characters, `?`
-/// matches one character, and `[a-z]` and `[!a-z]` match one character in or outside a set. A
-/// leading dot must be matched explicitly. An unclosed `[` matches itself.
-pub fn matches_file_name(pattern: &str, name: &str) -> bool {
-    let is_hidden = name.starts_with('.') && !pattern.starts_with('.');
-    !is_hidden && matches(pattern, name, match_one)
+use glob::Pattern;
+
+/// A pattern for one file name or catalog key.
+#[derive(Clone, Debug)]
+pub struct NamePattern {
+    pattern: Pattern,
+    matches_hidden: bool,
 }
 
-/// Returns whether `name` matches `pattern`, in which only `*` and `?` are special.
-pub fn matches_wildcards(pattern: &str, name: &str) -> bool {
-    matches(pattern, name, |pattern, index, c| {
-        let element = *pattern.get(index)?;
-        (element == '?' || element == c).then_some(index + 1)
-    })
-}
-
-/// Handles `*` by backtracking, and delegates every other pattern element to `match_one`.
-fn matches(
-    pattern: &str,
-    name: &str,
-    match_one: impl Fn(&[char], usize, char) -> Option<usize>,
-) -> bool {
-    let pattern: Vec<char> = pattern.chars().collect();
-    let name: Vec<char> = name.chars().collect();
-    let mut pattern_pos = 0;
-    let mut name_pos = 0;
-    // The backtracking point: the pattern position after the last star, and the matching name
-    // position. After a mismatch, that star consumes one more character.
-    let mut backtrack_point = None;
-    while name_pos < name.len() {
-        if pattern.get(pattern_pos) == Some(&'*') {
-            pattern_pos += 1;
-            backtrack_point = Some((pattern_pos, name_pos));
-        } else if let Some(after) = match_one(&pattern, pattern_pos, name[name_pos]) {
-            pattern_pos = after;
-            name_pos += 1;
-        } else if let Some((after_star, tried_name_pos)) = backtrack_point {
-            pattern_pos = after_star;
-            name_pos = tried_name_pos + 1;
-            backtrack_point = Some((after_star, name_pos));
-        } else {
-            return false;
+impl NamePattern {
+    /// Compiles a pattern under shell rules: `*` matches any characters, `?` matches one character,
+    /// and `[a-z]` and `[!a-z]` match one character in or outside a set. A leading dot must be
+    /// matched explicitly. An unclosed `[` matches itself.
+    pub fn new(text: &str) -> NamePattern {
+        let mut translated = String::new();
+        let mut rest = text.chars();
+        while let Some(character) = rest.next() {
+            match character {
+                // The library gives `**` another meaning.
+                '*' if translated.ends_with('*') => {}
+                '*' | '?' => translated.push(character),
+                '[' if let Some((set, after)) = split_set(rest.as_str()) => {
+                    translated += &set;
+                    rest = after.chars();
+                }
+                _ => translated += &Pattern::escape(unescaped(character).encode_utf8(&mut [0; 4])),
+            }
+        }
+        NamePattern {
+            pattern: Pattern::new(&translated).expect("all sets are closed, and all stars single"),
+            matches_hidden: text.starts_with('.'),
         }
     }
-    pattern[pattern_pos..].iter().all(|&c| c == '*')
-}
 
-/// Matches `c` against the pattern element at `index`, which is not a star. Returns the index after
-/// that element.
-fn match_one(pattern: &[char], index: usize, c: char) -> Option<usize> {
-    match *pattern.get(index)? {
-        '?' => Some(index + 1),
-        '[' => match find_set_end(pattern, index) {
-            Some(end) => set_contains(&pattern[index + 1..end], unescaped(c)).then_some(end + 1),
-            None => (unescaped(c) == '[').then_some(index + 1),
-        },
-        literal => (literal == c).then_some(index + 1),
+    /// Compiles a pattern in which only `*` and `?` are special.
+    pub fn of_wildcards(text: &str) -> NamePattern {
+        NamePattern { matches_hidden: true, ..NamePattern::new(&text.replace('[', "[[]")) }
+    }
+
+    pub fn matches(&self, name: &str) -> bool {
+        if name.starts_with('.') && !self.matches_hidden {
+            false
+        } else if name.is_ascii() {
+            self.pattern.matches(name)
+        } else {
+            self.pattern.matches(&String::from_iter(name.chars().map(unescaped)))
+        }
     }
 }
 
-/// Returns the index of the `]` that closes the set at `open`. A `]` that comes first in the set is
-/// a literal member.
-fn find_set_end(pattern: &[char], open: usize) -> Option<usize> {
-    let negated = matches!(pattern.get(open + 1), Some('!' | '^'));
-    // Skip the `[`, any negation sign, and the first member.
-    let first = open + 2 + usize::from(negated);
-    (first..pattern.len()).find(|&i| pattern[i] == ']')
+/// Splits the text after a `[` into the set, in the library's syntax, and the rest. Returns `None`
+/// if the set is not closed. A `]` that comes first in the set is a member.
+fn split_set(text: &str) -> Option<(String, &str)> {
+    let (negation, text) = text.strip_prefix(['!', '^']).map_or(("", text), |rest| ("!", rest));
+    let (end, _) = text.match_indices(']').find(|(index, _)| *index > 0)?;
+    Some((format!("[{negation}{}]", &text[..end]), &text[end + 1..]))
 }
 
 /// Decodes an escaped ASCII character, and returns other characters unchanged.
@@ -77,25 +66,6 @@ fn unescaped(character: char) -> char {
     let code = u32::from(character).wrapping_sub(0xef00);
     let ascii = u8::try_from(code).ok().filter(u8::is_ascii);
     ascii.map_or(character, char::from)
-}
-
-fn set_contains(set: &[char], c: char) -> bool {
-    let (members, should_match) = match set {
-        ['!' | '^', rest @ ..] => (rest, false),
-        _ => (set, true),
-    };
-    let mut found = false;
-    let mut i = 0;
-    while i < members.len() {
-        if i + 2 < members.len() && members[i + 1] == '-' {
-            found |= (members[i]..=members[i + 2]).contains(&c);
-            i += 3;
-        } else {
-            found |= members[i] == c;
-            i += 1;
-        }
-    }
-    found == should_match
 }
 
 #[cfg(test)]
@@ -112,6 +82,12 @@ mod tests {
             ("[!a-c]x", &["dx"], &["ax", "cx", "x"]),
             ("[]x]", &["]", "x"], &["[", "y"]),
             ("[a-]", &["a", "-"], &["b"]),
+            ("[^é]x", &["ex"], &["éx"]),
+            ("a***b[!]", &["ab[!]", "axb[!]"], &["abx"]),
+            ("a[^b", &["a[^b", "a\u{ef5b}^b"], &["a[!b"]),
+            ("{a,b}\\*", &["{a,b}\\x"], &["a*"]),
+            // U+EFFF is the byte 0xff, which is not valid UTF-8.
+            ("a?", &["a\u{efff}"], &["a"]),
             ("a[b", &["a[b"], &["ab"]),
             ("*a*b*c", &["abc", "xaxbxc", "aabbcc"], &["acb", "abcx"]),
             ("*", &["", "x"], &[".x"]),
@@ -119,10 +95,13 @@ mod tests {
             ("a\u{ef2a}[[]", &["a\u{ef2a}\u{ef5b}"], &["ab\u{ef5b}"]),
         ] {
             for name in matching {
-                assert!(matches_file_name(pattern, name), "{pattern} should match {name}");
+                assert!(NamePattern::new(pattern).matches(name), "{pattern} should match {name}");
             }
             for name in non_matching {
-                assert!(!matches_file_name(pattern, name), "{pattern} should not match {name}");
+                assert!(
+                    !NamePattern::new(pattern).matches(name),
+                    "{pattern} should not match {name}"
+                );
             }
         }
     }
@@ -130,7 +109,7 @@ mod tests {
     #[test]
     fn many_stars_cause_no_exponential_backtracking() {
         let pattern = "a*".repeat(500) + "b";
-        assert!(!matches_file_name(&pattern, &"a".repeat(2_000)));
+        assert!(!NamePattern::new(&pattern).matches(&"a".repeat(2_000)));
     }
 
     #[test]
@@ -150,7 +129,11 @@ mod tests {
             ("[a]", "[a]", true),
             ("[a]", "a", false),
         ] {
-            assert_eq!(matches_wildcards(glob, name), should_match, "{glob} {name}");
+            assert_eq!(
+                NamePattern::of_wildcards(glob).matches(name),
+                should_match,
+                "{glob} {name}"
+            );
         }
     }
 }

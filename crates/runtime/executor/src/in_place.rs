@@ -161,9 +161,10 @@ fn has_match(dir: BorrowedFd<'_>, output: &OutputFile) -> bool {
     let mut is_found = false;
     let mut buffer = [std::mem::MaybeUninit::uninit(); 4 << 10];
     if let (true, Ok(parent)) = (glob::is_pattern(pattern), parent) {
+        let pattern = muster_proto::text::glob::NamePattern::new(pattern);
         let result = remove_tree::read_entries(parent.as_fd(), &mut buffer, |entry, _| {
             let text = os_text::encode_except(entry.to_bytes(), glob::needs_escaping);
-            is_found = muster_proto::text::glob::matches_file_name(pattern, &text);
+            is_found = pattern.matches(&text);
             !is_found
         });
         is_found &= result.is_ok();

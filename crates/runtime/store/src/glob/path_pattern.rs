@@ -10,7 +10,7 @@ use std::path::Path;
 use muster_proto::limits::PATH_BYTES_MAX;
 use muster_proto::os_text;
 use muster_proto::task::WHOLE_DIRECTORY;
-use muster_proto::text::glob::matches_file_name;
+use muster_proto::text::glob::NamePattern;
 use rustix::fs::{FileType, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 
@@ -33,6 +33,8 @@ pub const SEARCH_STEPS_MAX: u64 = 20_000_000;
 #[derive(Clone, Debug)]
 pub struct PathPattern {
     components: Vec<String>,
+    /// For each component, its compiled form if it has a wildcard.
+    wildcards: Vec<Option<NamePattern>>,
     /// The number of leading components that are directories without a wildcard.
     base_length: usize,
 }
@@ -58,7 +60,8 @@ impl PathPattern {
         }
         let first_wildcard = parts.iter().position(|component| is_pattern(component));
         let base_length = first_wildcard.unwrap_or(parts.len().saturating_sub(1));
-        PathPattern { components: parts, base_length }
+        let wildcards = parts.iter().map(|part| is_pattern(part).then(|| NamePattern::new(part)));
+        PathPattern { wildcards: wildcards.collect(), components: parts, base_length }
     }
 
     /// Returns the directory before the first wildcard. It may be empty.
@@ -185,7 +188,7 @@ impl PathPattern {
             // `WHOLE_DIRECTORY` stands for `--output .`, and matches hidden names too.
             let is_match = component == WHOLE_DIRECTORY
                 || *os_text::decode(component) == *name
-                || (is_pattern(component) && matches_file_name(component, &text));
+                || self.wildcards[state].as_ref().is_some_and(|pattern| pattern.matches(&text));
             is_match.then_some(state + 1)
         }))
     }
