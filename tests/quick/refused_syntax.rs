@@ -86,6 +86,29 @@ fn a_quoted_sign_does_not_make_an_input_an_output() {
     assert_eq!(fixture.read("n"), "2\n");
 }
 
+#[test]
+fn an_unclosed_quote_in_options_for_another_program_is_refused() {
+    let fixture = Fixture::new();
+    fixture.write("set", "set\n");
+    fixture.write("Makeflow", "out:\n\ttouch out\n");
+    for line in [
+        r#"allpairs -e "-n 'a" set set echo"#,
+        r#"sand align -e "-q '0.1" pairs reads out"#,
+        r#"sand align -e "-q '0.1" cat pairs reads out"#,
+        r#"makeflow -B "-p 'long""#,
+        r#"work_queue_factory -T local -B "-p 'long" localhost 1"#,
+        r#"work_queue_factory -T local -E "--feature 'a" localhost 1"#,
+        r#"run --shell "bash -o 'pipefail" 'true | true'"#,
+    ] {
+        let refused = fixture.run(line, SOON).ended_with(2);
+        assert!(refused.stderr.contains("a quote is not closed"), "{line}: {refused:?}");
+    }
+    fixture.write("config", r#"{"worker-extra-options": "--feature 'a"}"#);
+    let refused =
+        fixture.run("work_queue_factory -T local -C config localhost 1", SOON).ended_with(2);
+    assert!(refused.stderr.contains("whose quotes are closed"), "{refused:?}");
+}
+
 /// Runs a line in bash, in which the function `muster` runs the binary under a wrapper.
 fn bash(fixture: &Fixture, line: &str) -> RunResult {
     let mut command = script(fixture, r#"exec bash --norc -c "$LINE""#);

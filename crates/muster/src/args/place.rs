@@ -1,6 +1,7 @@
 //! Options that select where a workflow command, such as `muster makeflow`, runs its jobs.
 
 use clap::Args;
+use muster_plan::arguments::QuotedWords;
 use muster_plan::task_options::host_list::ExcludedNames;
 use muster_workflow::engine::{Place, Unsupported, Workers};
 
@@ -36,7 +37,7 @@ pub struct PlaceArgs {
     manager: ManagerListenArgs,
     /// Options for sbatch, qsub or condor_submit
     #[arg(short = 'B', long, value_name = "OPTIONS", allow_hyphen_values = true)]
-    batch_options: Option<String>,
+    batch_options: Option<QuotedWords>,
     /// Number of CPU cores that jobs may use on this host
     #[arg(long, value_name = "N", hide = true)]
     pub local_cores: Option<usize>,
@@ -63,7 +64,7 @@ impl PlaceArgs {
             "vine" => Workers::Local,
             "slurm" | "sge" | "uge" | "pbs" | "condor" => Workers::Batch {
                 system: self.batch_type.clone(),
-                options: self.batch_options.clone(),
+                options: self.batch_options.as_ref().map(|options| options.text.clone()),
             },
             other => return Err(Unsupported(format!("-T {other}"))),
         };

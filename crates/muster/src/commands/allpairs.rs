@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use muster_plan::arguments::QuotedWords;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_workflow::engine::allpairs::{AllPairsOptions, compute_block, run};
 
@@ -27,7 +28,7 @@ pub struct AllPairsArgs {
     output: Option<PathBuf>,
     /// Extra arguments for the program, placed before the two files
     #[arg(short, long, value_name = "ARGS", default_value = "", allow_hyphen_values = true)]
-    extra_args: String,
+    extra_args: QuotedWords,
     /// Additional input file that the program needs
     #[arg(short = 'f', long, value_name = "FILE")]
     input_file: Vec<PathBuf>,

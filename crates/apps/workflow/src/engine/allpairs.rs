@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use crate::pairs::{PairBlock, Pairs, cells};
 use muster_node::runtime::SystemError;
+use muster_plan::arguments::QuotedWords;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::escape::escape_control;
@@ -36,8 +37,8 @@ pub struct AllPairsOptions {
     pub sets: [PathBuf; 2],
     /// The program that compares two files, or `BITWISE` for the built-in comparison.
     pub function: String,
-    /// Extra arguments for the program, in shell syntax.
-    pub extra_args: String,
+    /// Extra arguments for the program.
+    pub extra_args: QuotedWords,
     /// Additional files that the program needs.
     pub input_files: Vec<PathBuf>,
     /// The file for the results. Without it they go to standard output.
@@ -148,7 +149,7 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
 fn read_sets(options: &AllPairsOptions) -> Result<(Sets, CompareFunction), FileError> {
     let [first, second] = &options.sets;
     let sets = Sets::read([first, second], options.whole_names)?;
-    let comparison = CompareFunction::new(&options.function, &options.extra_args, &sets)?;
+    let comparison = CompareFunction::new(&options.function, &options.extra_args.words, &sets)?;
     Ok((sets, comparison))
 }
 
@@ -319,7 +320,7 @@ impl AllPairsRun<'_> {
         inputs.dedup_by(|left, right| left.sandbox_name == right.sandbox_name);
         let arguments = [
             "--extra-args",
-            &self.options.extra_args,
+            &self.options.extra_args.text,
             "--block",
             "pairs",
             "A.list",

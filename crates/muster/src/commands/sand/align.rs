@@ -7,6 +7,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, ValueEnum};
+use muster_plan::arguments::QuotedWords;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_sand::kernel::{Format, KernelOptions, Kind};
 use muster_session::FileError;
@@ -30,7 +31,7 @@ pub struct AlignArgs {
     options: AlignmentArgs,
     /// Alignment options as one quoted string, as for `sand_align_master`
     #[arg(short = 'e', long, value_name = "OPTIONS", allow_hyphen_values = true, hide = true)]
-    extra: Option<String>,
+    extra: Option<QuotedWords>,
     #[command(flatten)]
     place: PlaceArgs,
     /// Options that are accepted for compatibility and ignored.
@@ -92,17 +93,18 @@ impl AlignmentArgs {
         }
     }
 
-    fn to_command_line(&self) -> String {
+    fn to_command_line(&self) -> QuotedWords {
         let name = |value: &dyn Fn() -> Option<clap::builder::PossibleValue>| {
             value().map_or_else(String::new, |value| value.get_name().to_owned())
         };
-        format!(
+        let text = format!(
             "-a {} -m {} -q {} -o {}",
             name(&|| self.alignment.to_possible_value()),
             self.min_length,
             self.max_errors,
             name(&|| self.format.to_possible_value())
-        )
+        );
+        QuotedWords { words: text.split(' ').map(str::to_owned).collect(), text }
     }
 }
 
@@ -167,16 +169,17 @@ pub fn align(args: &AlignArgs) -> Result<ExitCode, CommandError> {
     let program = program.map(|program| find_program(&program.to_string_lossy())).transpose()?;
     // An external kernel receives `--extra` unchanged. For the built-in kernel, `--extra` is parsed
     // and replaces the alignment options.
-    let extra = args.extra.as_deref().unwrap_or_default();
-    let kernel_args = shlex::split(extra).unwrap_or_default();
+    let extra = args.extra.clone().unwrap_or_default();
     let options = if args.extra.is_some() && program.is_none() {
-        KernelCli::parse_from(["sand_align_kernel".to_owned()].into_iter().chain(kernel_args))
-            .args
-            .options()
+        KernelCli::parse_from(
+            ["sand_align_kernel".to_owned()].into_iter().chain(extra.words.clone()),
+        )
+        .args
+        .options()
     } else {
         args.options.clone()
     };
-    let kernel_args = if program.is_some() { extra.to_owned() } else { options.to_command_line() };
+    let kernel_args = if program.is_some() { extra } else { options.to_command_line() };
     let options = AlignOptions {
         pairs: pairs.clone(),
         reads: reads.clone(),

@@ -13,6 +13,7 @@ use muster_deploy::options::kubernetes::KubernetesOptions;
 use muster_deploy::options::program::ProgramOptions;
 use muster_host::clock::Clock;
 use muster_node::daemon::DaemonError;
+use muster_plan::arguments::QuotedWords;
 use muster_plan::task_options::values::parse_resource;
 use muster_pool::BatchSystem;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -39,7 +40,7 @@ pub struct WorkQueueFactoryArgs {
     batch_type: String,
     /// Options for the command that submits a job; for k8s, the Kubernetes options of `muster pool add`
     #[arg(short = 'B', long, value_name = "OPTIONS", allow_hyphen_values = true)]
-    pub(super) batch_options: Option<String>,
+    pub(super) batch_options: Option<QuotedWords>,
     #[command(flatten)]
     pub(super) sizes: FactorySizes,
     /// JSON or JX file whose options override the command line; you can edit it while the factory
@@ -72,7 +73,7 @@ pub struct WorkQueueFactoryArgs {
     pub(super) trust: Vec<String>,
     /// Options of each worker: --cores, --memory, --disk, --gpus and --feature
     #[arg(short = 'E', long, value_name = "OPTIONS", allow_hyphen_values = true)]
-    pub(super) extra_options: Vec<String>,
+    pub(super) extra_options: Vec<QuotedWords>,
     /// Wrapper command for each worker
     #[arg(long, value_name = "COMMAND")]
     pub(super) wrapper: Option<String>,
@@ -203,11 +204,9 @@ impl WorkQueueFactoryArgs {
         kubernetes.system(program.url()?, &[])
     }
 
-    /// Splits `--batch-options` as a shell would.
+    /// Returns the arguments in `--batch-options`.
     pub(super) fn batch_words(&self) -> Vec<String> {
-        let options = self.batch_options.as_deref().unwrap_or_default();
-        shlex::split(options)
-            .unwrap_or_else(|| options.split_whitespace().map(str::to_owned).collect())
+        self.batch_options.clone().unwrap_or_default().words
     }
 
     /// Returns the options merged with the current configuration file. The outer error means that
@@ -223,8 +222,8 @@ impl WorkQueueFactoryArgs {
     /// Merges `--extra-options` into the options. They are parsed instead of passed through,
     /// because the pool must know its workers' resources.
     fn with_extra_options(mut self) -> WorkQueueFactoryArgs {
-        let line = self.extra_options.join(" ");
-        let arguments = shlex::split(&line).unwrap_or_else(|| vec![line]);
+        let arguments = self.extra_options.iter().flat_map(|options| options.words.clone());
+        let arguments: Vec<String> = arguments.collect();
         // Parse each option with its values separately, so that an unknown option can be skipped.
         for option in arguments.chunk_by(|_, next| !next.starts_with('-')) {
             let Ok(resources) =

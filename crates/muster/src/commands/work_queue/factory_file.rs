@@ -60,7 +60,9 @@ fn set_option(
         "factory-timeout" => sizes.factory_timeout = Some(number?),
         "manager-name" | "master-name" => args.manager.name = Some(text?),
         "condor-requirements" => args.condor_requirements.push(text?),
-        "worker-extra-options" => args.extra_options.push(text?),
+        "worker-extra-options" => {
+            args.extra_options.push(text?.parse().map_err(|_| "options whose quotes are closed")?)
+        }
         _ => {}
     }
     Ok(())

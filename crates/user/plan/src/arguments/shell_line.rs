@@ -3,6 +3,7 @@
 
 use muster_proto::text::shell::is_posix_shell;
 
+use super::QuotedWords;
 use super::script_variables::Dialect;
 
 /// The shell that runs a shell command.
@@ -16,11 +17,12 @@ impl Shell {
     /// Parses the value of `--shell`: a program, which may have options.
     ///
     /// # Errors
-    /// Fails if the text names no program.
+    /// Fails if the text names no program, or has an unclosed quote.
     pub fn parse(text: &str) -> Result<Shell, String> {
-        let command = shlex::split(text)
-            .filter(|arguments| arguments.first().is_some_and(|program| !program.is_empty()));
-        let mut command = command.ok_or("expected a program such as zsh, or 'bash -o pipefail'")?;
+        let mut command = text.parse::<QuotedWords>().map_err(|error| error.to_string())?.words;
+        if command.first().is_none_or(String::is_empty) {
+            return Err("expected a program such as zsh, or 'bash -o pipefail'".to_owned());
+        }
         // Pass `--norc`, because bash reads `~/.bashrc` if it believes that sshd started it.
         if base_name(&command[0]) == "bash" {
             command.insert(1, "--norc".to_owned());

@@ -24,10 +24,10 @@ pub struct CompareFunction {
 }
 
 impl CompareFunction {
-    /// Locates the program named `function`, and splits `extra_args` as a shell would.
+    /// Locates the program named `function`.
     pub fn new(
         function: &str,
-        extra_args: &str,
+        extra_args: &[String],
         sets: &Sets,
     ) -> Result<CompareFunction, FileError> {
         let program = match function {
@@ -36,7 +36,7 @@ impl CompareFunction {
         };
         Ok(CompareFunction {
             program,
-            extra_args: shlex::split(extra_args).unwrap_or_else(|| vec![extra_args.to_owned()]),
+            extra_args: extra_args.to_vec(),
             files: sets
                 .members
                 .each_ref()

@@ -10,6 +10,7 @@ use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 use muster_node::runtime::SystemError;
+use muster_plan::arguments::QuotedWords;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_sand::kernel::{self, Format, KernelOptions};
 use muster_sand::reads::{Read, read_packed, write_packed};
@@ -38,7 +39,7 @@ pub struct AlignOptions {
     pub program: Option<PathBuf>,
     /// The aligner's command-line arguments. If `program` is `None`, these are the `kernel` options
     /// as arguments for `muster sand align-kernel`.
-    pub arguments: String,
+    pub arguments: QuotedWords,
     /// Where blocks are computed.
     pub place: Place,
 }
@@ -84,10 +85,11 @@ pub fn run(options: &AlignOptions, reporter: &dyn Reporter) -> Result<ExitCode, 
         path: &options.output,
         progress: None,
         resume_key: format!(
-            "{} {} {} {program:?} {arguments}",
+            "{} {} {} {program:?} {}",
             file_stamp(pairs)?,
             file_stamp(reads)?,
-            options.block_size
+            options.block_size,
+            arguments.text
         ),
         trailer: b"",
     };
@@ -122,7 +124,7 @@ impl BlockSource for PairLists<'_> {
                 (output, result.err().map(|error| error.to_string()))
             }))));
         };
-        let program_args = shlex::split(&self.options.arguments).unwrap_or_default();
+        let program_args = self.options.arguments.words.clone();
         Ok(Some(Block::Local(Box::new(move |processes: &ChildProcesses| {
             match run_aligner(&program, program_args, &list, processes) {
                 Ok(output) => (output, None),
@@ -219,7 +221,7 @@ impl PairLists<'_> {
             Some(program) => (program, "align", "./align"),
         };
         let inputs = vec![JobFile::path(program, name), JobFile::bytes(list, "aligndata")];
-        let command = format!("{command} {} aligndata", self.options.arguments);
+        let command = format!("{command} {} aligndata", self.options.arguments.text);
         WorkflowJob::of_block(command, inputs, "sand-align")
     }
 }
