@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 
 /// The BLAKE3 digest of a file's bytes, which identifies the file in every store.
@@ -16,23 +17,16 @@ pub struct Digest(pub [u8; 32]);
 #[error("a digest is 64 lower-case hexadecimal digits")]
 pub struct InvalidDigest;
 
-const HEX: &[u8; 16] = b"0123456789abcdef";
-
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Encode into a buffer instead of calling `write!` for each byte. This is a hot path,
-        // because every path in a store contains a digest.
-        let mut text = [0; 64];
-        for (pair, byte) in text.chunks_exact_mut(2).zip(self.0) {
-            pair.copy_from_slice(&[byte >> 4, byte & 0xf].map(|half| HEX[usize::from(half)]));
-        }
-        f.write_str(str::from_utf8(&text).map_err(|_| fmt::Error)?)
+        // Encode without allocating, because every path in a store contains a digest.
+        f.write_str(HEXLOWER.encode_mut_str(&self.0, &mut [0; 64]))
     }
 }
 
 impl fmt::Debug for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0[..4].iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        HEXLOWER.encode_write(&self.0[..4], f)
     }
 }
 
@@ -45,18 +39,8 @@ impl FromStr for Digest {
             return Err(InvalidDigest);
         }
         let mut bytes = [0; 32];
-        for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-            *byte = parse_hex_digit(pair[0])? << 4 | parse_hex_digit(pair[1])?;
-        }
+        HEXLOWER.decode_mut(digits, &mut bytes).map_err(|_| InvalidDigest)?;
         Ok(Self(bytes))
-    }
-}
-
-fn parse_hex_digit(digit: u8) -> Result<u8, InvalidDigest> {
-    match digit {
-        b'0'..=b'9' => Ok(digit - b'0'),
-        b'a'..=b'f' => Ok(digit - b'a' + 10),
-        _ => Err(InvalidDigest),
     }
 }
 

@@ -193,7 +193,9 @@ impl ManyWorkers {
         }
         // Role 0 is the master.
         for (role, pids) in self.process_ids().into_iter().enumerate() {
-            for thread in pids.into_iter().flat_map(threads_of).map(Pid::from_raw) {
+            for thread in
+                pids.into_iter().flat_map(threads_of).map(|thread| Pid::from_raw(thread.tid))
+            {
                 // Ignore errors, because the thread may have exited.
                 sched_setaffinity(thread, if role == 0 { &master_core } else { &other_cores }).ok();
                 if role == 0 {

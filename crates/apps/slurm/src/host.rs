@@ -3,7 +3,6 @@
 
 use std::ffi::{CStr, OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;
-use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use jiff::civil::DateTime;
@@ -13,13 +12,6 @@ use jiff::{Timestamp, ZonedDateTime};
 use muster_host::clock::wall_ms;
 use muster_node::host::local_now;
 use muster_proto::os_text;
-
-/// Returns the first file called `name` in the directories of `PATH`.
-pub fn search_path(name: &Path) -> Option<PathBuf> {
-    std::env::split_paths(&std::env::var_os("PATH")?)
-        .map(|dir| dir.join(name))
-        .find(|path| path.is_file())
-}
 
 /// Losslessly encodes an OS string as a `String`. [`os_string`] is the inverse.
 pub fn text_of(name: impl AsRef<OsStr>) -> String {

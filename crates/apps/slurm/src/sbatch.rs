@@ -272,7 +272,10 @@ fn find_script(name: &str) -> PathBuf {
     if name.contains('/') || path.exists() && !path.is_dir() {
         return path;
     }
-    crate::host::search_path(&path).unwrap_or(path)
+    // A script need not be executable.
+    let search_path = std::env::var_os("PATH").unwrap_or_default();
+    let mut candidates = std::env::split_paths(&search_path).map(|dir| dir.join(&path));
+    candidates.find(|script| script.is_file()).unwrap_or(path)
 }
 
 /// Returns the options from a script's `#SBATCH` lines, after validating them.

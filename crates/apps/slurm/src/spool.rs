@@ -12,6 +12,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use muster_proto::task::InPlace;
+use muster_store::publish::{Durability, write_bytes};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -176,9 +177,7 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<T> {
 }
 
 fn write_json_atomically(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    let temp_path = path.with_extension("new");
-    fs::write(&temp_path, serde_json::to_vec(value)?)?;
-    fs::rename(temp_path, path)
+    write_bytes(path, Durability::Unsynced, serde_json::to_vec(value)?)
 }
 
 const SCRIPT: &str = "slurm_script";

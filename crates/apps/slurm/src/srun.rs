@@ -279,7 +279,7 @@ fn task_variables(
 /// Looks for a program in `PATH`, and then in the working directory.
 fn find_program(name: &str) -> PathBuf {
     let name = PathBuf::from(os_string(name));
-    if crate::host::search_path(&name).is_none() && name.is_file() {
+    if which::which_global(&name).is_err() && name.is_file() {
         Path::new(".").join(name)
     } else {
         name

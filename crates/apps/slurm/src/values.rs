@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use muster_proto::limits::BATCH_MAX;
+use muster_proto::text::quantity::parse_slurm_time;
 use serde::{Deserialize, Serialize};
 
 /// The indexes of a job array.
@@ -29,15 +30,9 @@ pub fn parse_minutes(text: &str) -> Result<u64> {
     if ["infinite", "unlimited", "-1"].contains(&text.to_lowercase().as_str()) {
         return Ok(0);
     }
-    let parts: Vec<u32> =
-        text.replacen('-', ":", 1).split(':').map(str::parse).collect::<Result<_, _>>()?;
-    let units: &[u64] = match (text.contains('-'), parts.len()) {
-        (true, 2..=4) => &[86_400, 3_600, 60, 1],
-        (false, 1 | 2) => &[60, 1],
-        (false, 3) => &[3_600, 60, 1],
-        _ => bail!("use MINUTES, HOURS:MINUTES:SECONDS or DAYS-HOURS"),
-    };
-    let seconds: u64 = parts.iter().zip(units).map(|(part, unit)| u64::from(*part) * unit).sum();
+    let minutes = text.parse::<u32>().ok();
+    let seconds = minutes.map(|minutes| 60 * u64::from(minutes)).or_else(|| parse_slurm_time(text));
+    let seconds = seconds.context("use MINUTES, HOURS:MINUTES:SECONDS or DAYS-HOURS")?;
     ensure!(seconds <= u32::MAX.into(), "the time is longer than a century");
     Ok(seconds.div_ceil(60))
 }

@@ -60,7 +60,7 @@ pub(crate) fn member_key(node: NodeId) -> Key {
 }
 
 pub(crate) fn token_key(hash: &[u8; 32]) -> Key {
-    Key { kind: KeyKind::Token, name: hash.iter().map(|byte| format!("{byte:02x}")).collect() }
+    Key { kind: KeyKind::Token, name: muster_proto::Digest(*hash).to_string() }
 }
 
 /// What an item adds to the directory's hash and size.

@@ -5,10 +5,10 @@
 
 use std::fs;
 use std::io;
-use std::path::Path;
 
 use muster_plan::arguments::InvalidArguments;
 use muster_plan::ensemble::EnsembleError;
+use procfs::process::{FDTarget, Process};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::FileType;
 
@@ -19,17 +19,21 @@ use rustix::fs::FileType;
 pub fn refuse_unread_input() -> Result<(), EnsembleError> {
     let stdin = io::stdin();
     let kind = rustix::fs::fstat(&stdin).map(|stat| FileType::from_raw_mode(stat.st_mode));
-    let (Ok(FileType::Fifo), Ok(pipe)) = (kind, fs::read_link("/proc/self/fd/0")) else {
+    let (Ok(FileType::Fifo), Ok(pipe)) =
+        (kind, Process::myself().and_then(|own| own.fd_from_fd(0)))
+    else {
         return Ok(());
     };
-    let mut ancestor = format!("/proc/{}", std::os::unix::process::parent_id());
-    while fs::read_link(format!("{ancestor}/fd/0")).is_ok_and(|input| input == pipe) {
-        if may_read_input(&ancestor) {
+    let mut ancestor = Process::new(std::os::unix::process::parent_id().cast_signed());
+    while let Ok(process) = &ancestor
+        && process.fd_from_fd(0).is_ok_and(|input| input.target == pipe.target)
+    {
+        if may_read_input(process) {
             return Ok(());
         }
-        ancestor = format!("/proc/{}", field_of(&format!("{ancestor}/status"), "PPid:"));
+        ancestor = process.stat().and_then(|stat| Process::new(stat.ppid));
     }
-    if is_shell_pipeline(&ancestor, &pipe) {
+    if ancestor.is_ok_and(|creator| is_shell_pipeline(&creator, &pipe.target)) {
         // An error only ends the wait early.
         let _ = poll(&mut [PollFd::new(&stdin, PollFlags::IN)], Some(&WRITER_WAIT));
     }
@@ -41,27 +45,19 @@ pub fn refuse_unread_input() -> Result<(), EnsembleError> {
 
 /// Returns whether a process that shares the pipe may read it itself. A wrapper such as `timeout`
 /// does not, and neither does a subshell that has read nothing so far, such as a shell function.
-fn may_read_input(process: &str) -> bool {
-    let [own, other] =
-        ["/proc/self", process].map(|path| fs::read(format!("{path}/cmdline")).unwrap_or_default());
+fn may_read_input(process: &Process) -> bool {
+    let [own, other] = ["self".to_owned(), process.pid.to_string()]
+        .map(|pid| fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default());
     let own_arguments = own.splitn(2, |byte| *byte == 0).nth(1).unwrap_or(&own);
     // The counters of the process, unlike those of its thread, include its finished children.
-    let thread = process.replace("/proc", "task");
-    !other.ends_with(own_arguments) && field_of(&format!("{process}/{thread}/io"), "rchar:") != "0"
+    let counters = process.task_main_thread().and_then(|thread| thread.io());
+    !other.ends_with(own_arguments) && !counters.is_ok_and(|counters| counters.rchar == 0)
 }
 
 /// Returns whether the process that set up the pipe has left its writing end to another program. A
 /// CI runner or sshd keeps that end, and usually never writes.
-fn is_shell_pipeline(creator: &str, pipe: &Path) -> bool {
-    fs::read_dir(format!("{creator}/fd")).is_ok_and(|descriptors| {
-        descriptors.flatten().all(|entry| fs::read_link(entry.path()).ok().as_deref() != Some(pipe))
-    })
-}
-
-/// Returns the value after `label` in a file of `/proc`, or an empty string.
-fn field_of(file: &str, label: &str) -> String {
-    let text = fs::read_to_string(file).unwrap_or_default();
-    text.lines().find_map(|line| line.strip_prefix(label)).unwrap_or_default().trim().to_owned()
+fn is_shell_pipeline(creator: &Process, pipe: &FDTarget) -> bool {
+    creator.fd().is_ok_and(|descriptors| descriptors.flatten().all(|open| open.target != *pipe))
 }
 
 /// How long the first program of a pipeline may take to write its first byte.

@@ -220,11 +220,7 @@ fn make_readable(value: &mut Value) {
                 for (name, value) in fields {
                     match (name.as_str(), as_byte_array(value)) {
                         ("digest" | "file", Some(bytes)) => {
-                            *value = bytes
-                                .iter()
-                                .map(|byte| format!("{byte:02x}"))
-                                .collect::<String>()
-                                .into();
+                            *value = data_encoding::HEXLOWER.encode(&bytes).into();
                         }
                         ("tail", Some(bytes)) => *value = String::from_utf8_lossy(&bytes).into(),
                         ("words" | "Exec", _) => {

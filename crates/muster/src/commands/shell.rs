@@ -77,25 +77,21 @@ struct TaskContext {
 
 /// Finds a process of the task on this host.
 fn find_running(master: MasterId, task: TaskId) -> Option<TaskContext> {
-    let own_pid = std::process::id();
-    let processes = fs::read_dir("/proc").ok()?.flatten();
-    let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    let mut pids: Vec<u32> = pids.filter(|pid| *pid != own_pid).collect();
-    // Try the lowest PID first, because the task's main process starts before its children.
-    pids.sort_unstable();
-    pids.into_iter().find_map(|pid| {
-        let process = Path::new("/proc").join(pid.to_string());
-        let variables = read_environment(&process.join("environ"))?;
-        let value = |key: &str| {
-            let found = variables.iter().find(|(name, _)| name == key);
-            found.map(|(_, value)| value.as_os_str())
+    let own_pid = std::process::id().cast_signed();
+    let task = task.0.to_string();
+    let master = format!("{:016x}", master.0);
+    // Processes are listed by rising PID, and the task's main process starts before its children.
+    let processes = procfs::process::all_processes().ok()?.flatten();
+    processes.filter(|process| process.pid != own_pid).find_map(|process| {
+        let variables = process.environ().ok()?;
+        let has = |name: &str, value: &str| {
+            variables.get(OsStr::new(name)).is_some_and(|found| found == value)
         };
-        let is_task = value("MUSTER_TASK_ID") == Some(OsStr::new(&task.0.to_string()))
-            && value("MUSTER_MASTER") == Some(OsStr::new(&format!("{:016x}", master.0)));
+        let is_task = has("MUSTER_TASK_ID", &task) && has("MUSTER_MASTER", &master);
         is_task.then(|| TaskContext {
             // `/proc/PID/cwd` resolves inside the task's mount namespace.
-            directory: process.join("cwd"),
-            variables,
+            directory: format!("/proc/{}/cwd", process.pid).into(),
+            variables: variables.into_iter().collect(),
         })
     })
 }

@@ -40,10 +40,7 @@ pub fn item_json(value: &Value) -> Map<String, Json> {
         Value::Weight(weight) => json!({ "weight": f64::from(*weight) / 1_000.0 }),
         Value::Setting(bytes) => match std::str::from_utf8(bytes) {
             Ok(text) => json!({ "value": text }),
-            Err(_) => {
-                let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-                json!({ "value_hex": hex })
-            }
+            Err(_) => json!({ "value_hex": data_encoding::HEXLOWER.encode(bytes) }),
         },
         Value::Member(member) => json!({
             "node": format!("{:016x}", member.node.0),

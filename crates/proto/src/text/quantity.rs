@@ -167,14 +167,15 @@ fn parse_bytes_with(text: &str, unitless_to_bytes: fn(f64) -> f64) -> Result<u64
     Ok(bytes.round() as u64)
 }
 
-/// Parses `MINUTES:SECONDS`, `HOURS:MINUTES:SECONDS` and `DAYS-HOURS[:MINUTES[:SECONDS]]`.
-fn parse_slurm_time(text: &str) -> Option<u64> {
+/// Parses `MINUTES:SECONDS`, `HOURS:MINUTES:SECONDS` and `DAYS-HOURS[:MINUTES[:SECONDS]]` into
+/// seconds.
+pub fn parse_slurm_time(text: &str) -> Option<u64> {
     let (days, clock) = match text.split_once('-') {
         Some((days, clock)) => (Some(days), clock),
         None => (None, text),
     };
     let is_digits = |part: &&str| {
-        !part.is_empty() && part.len() <= 6 && part.bytes().all(|byte| byte.is_ascii_digit())
+        !part.is_empty() && part.len() <= 10 && part.bytes().all(|byte| byte.is_ascii_digit())
     };
     let parts = clock.split(':').map(|part| Some(part).filter(is_digits)?.parse::<u64>().ok());
     let parts: Vec<u64> = parts.collect::<Option<_>>()?;

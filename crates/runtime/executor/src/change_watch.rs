@@ -11,6 +11,7 @@ use std::mem::MaybeUninit;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::sync::LazyLock;
 
+use procfs::{CurrentSI, KernelStats};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
@@ -126,7 +127,5 @@ static WATCHES_MAX: LazyLock<usize> = LazyLock::new(|| {
 
 /// The number of the host's CPUs, including those on which this process may not run.
 pub(super) static CPU_COUNT: LazyLock<usize> = LazyLock::new(|| {
-    let statistics = fs::read_to_string("/proc/stat").unwrap_or_default();
-    // The first `cpu` line has the totals.
-    statistics.lines().filter(|line| line.starts_with("cpu")).skip(1).count().max(1)
+    KernelStats::current().map_or(1, |statistics| statistics.cpu_time.len().max(1))
 });

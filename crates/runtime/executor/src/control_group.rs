@@ -13,6 +13,9 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use procfs::ProcessCGroups;
+use procfs::process::{MountInfos, Process};
+
 /// A slot's cgroup. Each controller may be unavailable.
 #[derive(Debug, Default)]
 pub(super) struct ControlGroup {
@@ -215,7 +218,7 @@ fn prepare_v2_parent() {
     let is_muster_process = |process: &str| {
         process == std::process::id().to_string() || program(process) == program("self")
     };
-    if !has_word(&read("cgroup.controllers"), ' ', "memory")
+    if !has_word(&read("cgroup.controllers"), "memory")
         || !(is_delegated || read("cgroup.procs").lines().all(is_muster_process))
     {
         return;
@@ -252,7 +255,7 @@ fn find_parent(controller: &str, v2_parent: Option<&Path>) -> Option<(PathBuf, V
     }
     let parent = v2_parent?;
     let controllers = fs::read_to_string(parent.join("cgroup.subtree_control")).ok()?;
-    has_word(&controllers, ' ', controller).then(|| (parent.to_owned(), Version::V2))
+    has_word(&controllers, controller).then(|| (parent.to_owned(), Version::V2))
 }
 
 /// Finds the parent of the slots' cgroups in cgroup v2. Returns `None` unless this process is in
@@ -288,36 +291,31 @@ fn enter(group: &Path) -> io::Result<()> {
 
 /// Finds this process's cgroup directory for `controller`. An empty name selects cgroup v2.
 fn current_group_directory(controller: &str) -> Option<PathBuf> {
-    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
-    let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
-    find_directory(&groups, &mounts, controller)
+    let process = Process::myself().ok()?;
+    find_directory(&process.cgroups().ok()?, &process.mountinfo().ok()?, controller)
 }
 
-fn find_directory(groups: &str, mounts: &str, controller: &str) -> Option<PathBuf> {
-    // A line is `number:controllers:group`.
-    let current_group = groups.lines().find_map(|line| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        has_word(controllers, ',', controller).then_some(group)
+fn find_directory(
+    groups: &ProcessCGroups,
+    mounts: &MountInfos,
+    controller: &str,
+) -> Option<PathBuf> {
+    let current_group = groups.0.iter().find(|group| match controller {
+        "" => group.controllers.is_empty(),
+        _named => group.controllers.iter().any(|name| name == controller),
     })?;
-    mounts.lines().find_map(|line| {
-        // A line is `id parent device root mount_point ... - type source options`.
-        let (mount, file_system) = line.split_once(" - ")?;
-        let mut mount = mount.split(' ').skip(3);
-        let root = mount.next()?;
-        let mount_point = mount.next()?;
-        let kind = file_system.split(' ').next()?;
-        let options = file_system.split(' ').next_back()?;
+    mounts.0.iter().find_map(|mount| {
         let is_wanted = match controller {
-            "" => kind == "cgroup2",
-            _named => kind == "cgroup" && has_word(options, ',', controller),
+            "" => mount.fs_type == "cgroup2",
+            _named => mount.fs_type == "cgroup" && mount.super_options.contains_key(controller),
         };
-        let relative_path = Path::new(current_group).strip_prefix(root).ok()?;
-        is_wanted.then(|| Path::new(mount_point).join(relative_path))
+        let relative_path = Path::new(&current_group.pathname).strip_prefix(&mount.root).ok()?;
+        is_wanted.then(|| mount.mount_point.join(relative_path))
     })
 }
 
-fn has_word(text: &str, separator: char, word: &str) -> bool {
-    text.trim().split(separator).any(|candidate| candidate == word)
+fn has_word(text: &str, word: &str) -> bool {
+    text.split_whitespace().any(|candidate| candidate == word)
 }
 
 /// Replaces the value of a control file.
@@ -338,6 +336,8 @@ const ENTRIES_MAX: usize = 10_000;
 
 #[cfg(test)]
 mod tests {
+    use procfs::FromRead;
+
     use super::*;
 
     const MOUNTS: &str = "\
@@ -348,15 +348,16 @@ mod tests {
 
     #[test]
     fn finds_cgroup_below_its_mount_point() {
-        let groups =
-            "5:memory:/docker/1f/job\\n4:cpu,cpuacct:/user\\n0::/user.slice/a".replace("\\n", "\n");
-        let find = |controller| find_directory(&groups, MOUNTS, controller);
+        let mounts = MountInfos::from_read(MOUNTS.as_bytes()).unwrap();
+        let parse = |text: &str| ProcessCGroups::from_read(text.as_bytes()).unwrap();
+        let groups = parse("5:memory:/docker/1f/job\n4:cpu,cpuacct:/user\n0::/user.slice/a");
+        let find = |controller| find_directory(&groups, &mounts, controller);
         assert_eq!(find("memory"), Some("/sys/fs/cgroup/memory/job".into()));
         assert_eq!(find("cpu"), Some("/sys/fs/cgroup/cpu,cpuacct/user".into()));
         assert_eq!(find(""), Some("/sys/fs/cgroup/unified/user.slice/a".into()));
         assert_eq!(find("pids"), None);
         // The group of another container is not mounted here.
-        assert_eq!(find_directory("5:memory:/docker/2e", MOUNTS, "memory"), None);
+        assert_eq!(find_directory(&parse("5:memory:/docker/2e"), &mounts, "memory"), None);
     }
 
     #[test]

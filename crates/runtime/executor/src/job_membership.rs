@@ -10,6 +10,7 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::OnceLock;
 
+use procfs::process::Process;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpid, getppid, setpgid, waitid};
 
 use super::message::Confinement;
@@ -43,10 +44,8 @@ pub(super) fn leave_terminal() {
 
 /// Returns whether a process is a batch system's daemon, which signals all processes of a job.
 pub(super) fn is_batch_daemon(process: i32) -> bool {
-    matches!(
-        process_tree::read_proc_file(format!("/proc/{process}/comm")).trim_end(),
-        "pbs_mom" | "slurmstepd"
-    )
+    let stat = Process::new(process).and_then(|process| process.stat());
+    stat.is_ok_and(|stat| matches!(stat.comm.as_str(), "pbs_mom" | "slurmstepd"))
 }
 
 pub(super) fn is_in_job() -> bool {

@@ -68,5 +68,6 @@ impl Sandbox {
 /// Returns whether the supervisor has made the entry `name` in the slot's directory for this task.
 fn is_own(name: &CStr) -> bool {
     [super::layer::LAYER_DIR, super::layer::LAYER_WORK_DIR].contains(&name)
-        || name.to_bytes().starts_with(super::start_program::LIMIT_FILE_NAME.as_bytes())
+        || name.to_bytes() == super::start_program::LIMIT_FILE_NAME.as_bytes()
+        || muster_store::publish::is_temporary_name(name.to_bytes())
 }

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 
+use procfs::process::Process;
 use rustix::process::Pid;
 
 /// Returns the filters among `processes`. In `simulate | grep x | tee log`, `simulate` handles
@@ -73,23 +74,14 @@ impl Stage {
                 inputs.push((pipe.dev(), pipe.ino()));
             }
         }
-        let status = fs::read(format!("/proc/{}/status", pid.as_raw_pid())).unwrap_or_default();
-        let status = String::from_utf8_lossy(&status);
-        let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-        // `SigCgt` (caught) and `SigBlk` (blocked) are hex masks, with bit n - 1 for signal n.
-        let has_sigterm = |name| {
-            let signals = field(name).and_then(|mask| u64::from_str_radix(mask, 16).ok());
-            signals.is_some_and(|mask| mask & (1 << (libc::SIGTERM - 1)) != 0)
-        };
-        Stage {
-            pid,
-            inputs,
-            outputs,
+        let stat = Process::new(pid.as_raw_pid()).and_then(|process| process.stat());
+        let may_save_checkpoint = stat.is_ok_and(|stat| {
             // Count a blocked SIGTERM as handled, because a program blocks the signal to wait for
-            // it in a dedicated thread.
-            may_save_checkpoint: (has_sigterm("SigCgt:") || has_sigterm("SigBlk:"))
-                && field("Name:").is_none_or(|name| !FILTERS_WITH_SIGTERM_HANDLER.contains(&name)),
-        }
+            // it in a dedicated thread. Bit n - 1 of a mask stands for signal n.
+            (stat.sigcatch | stat.blocked) & (1 << (libc::SIGTERM - 1)) != 0
+                && !FILTERS_WITH_SIGTERM_HANDLER.contains(&stat.comm.as_str())
+        });
+        Stage { pid, inputs, outputs, may_save_checkpoint }
     }
 }
 

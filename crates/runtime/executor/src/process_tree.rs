@@ -9,6 +9,7 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::sync::LazyLock;
 
+use procfs::process::{Process, all_processes};
 use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group};
 
 use super::{job_membership, job_steps};
@@ -21,9 +22,8 @@ pub(super) fn list_descendants() -> io::Result<Vec<Pid>> {
 /// Returns up to `count_max` distinct command names from among this process's descendants.
 pub(super) fn list_descendant_names(count_max: usize) -> io::Result<Vec<String>> {
     let name = |process: Pid| {
-        let name = fs::read(format!("/proc/{}/comm", process.as_raw_pid())).ok()?;
-        let name = String::from_utf8_lossy(name.trim_ascii_end());
-        Some(name.replace(char::is_control, "?"))
+        let stat = Process::new(process.as_raw_pid()).and_then(|process| process.stat()).ok()?;
+        Some(stat.comm.replace(char::is_control, "?"))
     };
     // Read only children and grandchildren, because a task may start processes as fast as they are
     // listed.
@@ -164,12 +164,9 @@ impl ProcessTable {
 
     fn take_snapshot() -> io::Result<Self> {
         let mut children: BTreeMap<i32, Vec<Pid>> = BTreeMap::new();
-        for entry in fs::read_dir("/proc")?.flatten() {
-            if let Some(process) = entry.file_name().to_str().and_then(parse_pid)
-                && let Some(parent) = read_parent(process)
-            {
-                children.entry(parent).or_default().push(process);
-            }
+        let processes = all_processes().map_err(io::Error::other)?.flatten();
+        for stat in processes.flat_map(|process| process.stat()) {
+            children.entry(stat.ppid).or_default().extend(Pid::from_raw(stat.pid));
         }
         Ok(Self::Snapshot(children))
     }
@@ -215,19 +212,11 @@ impl ProcessTable {
 /// Reads a file in `/proc`, returning an empty string if the process has exited. Avoids
 /// `fs::read_to_string`, which would make many small reads because `/proc` files report a length of
 /// zero.
-pub(super) fn read_proc_file(path: impl AsRef<Path>) -> String {
+fn read_proc_file(path: impl AsRef<Path>) -> String {
     let mut text = String::with_capacity(4096);
     let result =
         fs::File::open(path).and_then(|file| file.take(u64::MAX).read_to_string(&mut text));
     result.map_or_else(|_| String::new(), |_| text)
-}
-
-fn read_parent(process: Pid) -> Option<i32> {
-    // The line begins with `PID (NAME) STATE PARENT`. The name may contain any byte.
-    let line = fs::read(format!("/proc/{}/stat", process.as_raw_pid())).ok()?;
-    let line = String::from_utf8_lossy(&line);
-    let (_, fields) = line.rsplit_once(')')?;
-    fields.split_ascii_whitespace().nth(1)?.parse().ok()
 }
 
 fn parse_pid(text: &str) -> Option<Pid> {

@@ -13,6 +13,7 @@ use muster_host::clock::Clock;
 use muster_proto::task::SLOT_MARK;
 use muster_proto::task::variables::{BATCH_JOB, TIME_LIMIT_FILE};
 use muster_proto::{Span, Time, os_text};
+use muster_store::publish::{Durability, write_bytes};
 use rustix::fs::{Access, AtFlags, FileType, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 use rustix::process::Pid;
@@ -210,9 +211,8 @@ impl ProgramStarter {
     ) -> Option<PathBuf> {
         execution.user_variables().find(|(name, _)| name == BATCH_JOB)?;
         let path = self.slot_dir.join(LIMIT_FILE_NAME);
-        let new_path = path.with_extension("new");
         let seconds = limit.map(|limit| (limit.0 / 1_000_000).to_string()).unwrap_or_default();
-        fs::write(&new_path, seconds).and_then(|()| fs::rename(new_path, &path)).ok()?;
+        write_bytes(&path, Durability::Unsynced, seconds).ok()?;
         Some(path)
     }
 

@@ -4,6 +4,8 @@ use muster_host::clock::Clock;
 use muster_proto::limits::PROCESSES_MAX;
 use muster_proto::outcome::Resource;
 use muster_proto::{Span, Time};
+use procfs::FromRead;
+use procfs::process::{SmapsRollup, StatM};
 use rustix::process::Pid;
 
 use super::control_group::ControlGroup;
@@ -104,30 +106,18 @@ impl UsageWatch {
 
 /// Returns the resident set size of a process, or 0 if it has exited.
 fn resident_bytes(process: Pid) -> u64 {
-    // Use `statm`, which the kernel generates much faster than `status`. Its second field is the
-    // number of resident pages.
-    let text = process_tree::read_proc_file(format!("/proc/{}/statm", process.as_raw_pid()));
-    let pages = text.split(' ').nth(1).and_then(|field| field.parse::<u64>().ok());
-    pages.unwrap_or(0) * page_bytes()
-}
-
-fn page_bytes() -> u64 {
-    // SAFETY: the call takes no pointer.
-    unsafe { libc::sysconf(libc::_SC_PAGESIZE) }.unsigned_abs()
+    // Use `statm`, which the kernel generates much faster than `status`.
+    let memory = StatM::from_file(format!("/proc/{process}/statm"));
+    memory.map_or(0, |memory| memory.resident * procfs::page_size())
 }
 
 /// Returns the proportional set size (PSS) of a process, or its resident set size if PSS is
 /// unavailable.
 fn proportional_bytes(process: Pid) -> u64 {
-    let pss_kib = read_kilobytes(process, "smaps_rollup", "Pss:");
-    pss_kib.map_or_else(|| resident_bytes(process), |pss_kib| pss_kib << 10)
-}
-
-/// Returns the value of `key`, in KiB, from the process's `/proc` file named `file`.
-fn read_kilobytes(process: Pid, file: &str, key: &str) -> Option<u64> {
-    let text = process_tree::read_proc_file(format!("/proc/{}/{file}", process.as_raw_pid()));
-    let line = text.lines().find_map(|line| line.strip_prefix(key))?;
-    line.trim().trim_end_matches(" kB").parse().ok()
+    let rollup = SmapsRollup::from_file(format!("/proc/{process}/smaps_rollup")).ok();
+    let bytes = rollup
+        .and_then(|rollup| rollup.memory_map_rollup.0.first()?.extension.map.get("Pss").copied());
+    bytes.unwrap_or_else(|| resident_bytes(process))
 }
 
 /// The polling interval for a memory limit that no cgroup enforces. A program that allocates 1 GB

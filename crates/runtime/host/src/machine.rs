@@ -9,6 +9,8 @@ use std::sync::mpsc;
 use std::time::Duration;
 use std::{env, fs};
 
+use procfs::process::Process;
+use procfs::{ProcessCGroup, ProcessCGroups};
 use rustix::process::{Resource, getrlimit};
 
 use crate::runtime::limits::spawn_thread;
@@ -49,11 +51,9 @@ pub fn read_output(mut command: Command, timeout: Duration) -> Option<String> {
 fn memory_limit_bytes() -> u64 {
     let info = rustix::system::sysinfo();
     let host = info.totalram.saturating_mul(u64::from(info.mem_unit));
+    let groups = Process::myself().and_then(|process| process.cgroups());
     let limits = [
-        cgroup_memory_bytes(
-            Path::new("/sys/fs/cgroup"),
-            &fs::read_to_string("/proc/self/cgroup").unwrap_or_default(),
-        ),
+        groups.ok().and_then(|groups| cgroup_memory_bytes(Path::new("/sys/fs/cgroup"), &groups)),
         getrlimit(Resource::As).current,
     ];
     limits.into_iter().flatten().fold(host, u64::min)
@@ -69,22 +69,20 @@ pub fn first_number(text: &str) -> Option<u64> {
     text[..end.unwrap_or(text.len())].parse().ok()
 }
 
-/// Returns the lowest memory limit among a process's cgroups and their ancestors. `groups` is the
-/// text of `/proc/PID/cgroup`, whose lines are `ID:CONTROLLERS:/PATH`.
-fn cgroup_memory_bytes(root: &Path, groups: &str) -> Option<u64> {
-    let limit = |line: &str| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let file = match controllers {
-            "" => "memory.max",
+/// Returns the lowest memory limit among a process's cgroups and their ancestors.
+fn cgroup_memory_bytes(root: &Path, groups: &ProcessCGroups) -> Option<u64> {
+    let limit = |group: &ProcessCGroup| {
+        let file = match &group.controllers[..] {
+            [] => "memory.max",
             // cgroup v1 has a separate hierarchy for each set of controllers.
-            list if list.split(',').any(|name| name == "memory") => "memory.limit_in_bytes",
+            names if names.iter().any(|name| name == "memory") => "memory.limit_in_bytes",
             _ => return None,
         };
-        let group = root.join(controllers).join(group);
+        let group = root.join(group.controllers.join(",")).join(group.pathname.strip_prefix('/')?);
         let dirs = group.ancestors().take_while(|dir| dir.starts_with(root));
         dirs.filter_map(|dir| first_number(&fs::read_to_string(dir.join(file)).ok()?)).min()
     };
-    groups.lines().filter_map(limit).min()
+    groups.0.iter().filter_map(limit).min()
 }
 
 /// Returns the number of the host's online CPUs, whether or not this process may use them.
@@ -113,9 +111,10 @@ mod tests {
             fs::write(root.path().join(dir).join(file), limit).expect("a file");
         }
 
-        assert_eq!(cgroup_memory_bytes(root.path(), "0::/job/step"), Some(7));
+        let parse = |text: &str| procfs::FromRead::from_read(text.as_bytes()).unwrap();
+        assert_eq!(cgroup_memory_bytes(root.path(), &parse("0::/job/step")), Some(7));
         assert_eq!(
-            cgroup_memory_bytes(root.path(), "5:cpu:/job\n4:memory:/job/step\n0::/"),
+            cgroup_memory_bytes(root.path(), &parse("5:cpu:/job\n4:memory:/job/step\n0::/")),
             Some(9)
         );
     }

@@ -16,6 +16,7 @@ use muster_proto::Span;
 use muster_proto::limits::RESERVE_LIFETIME;
 use muster_proto::reason::NoteKind;
 use muster_proto::served_people::ServedPeople;
+use muster_store::publish::{Durability, write_bytes};
 use serde::Deserialize;
 
 use crate::catalog::NamePattern;
@@ -180,9 +181,7 @@ impl StopOrder {
             SiteState::Leaving => "leaving",
             SiteState::Open | SiteState::Closed => "later",
         };
-        let temp_path = path.with_extension("new");
-        fs::write(&temp_path, format!("{mode}\n{}\n", order.reason))?;
-        fs::rename(temp_path, path)
+        write_bytes(&path, Durability::Synced, format!("{mode}\n{}\n", order.reason))
     }
 }
 

@@ -1,11 +1,12 @@
 //! Detects the type and the free space of a directory's file system.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::sync::LazyLock;
 
 use muster_proto::space::DiskSpace;
+use procfs::process::{MountInfos, Process};
 use rustix::fs::{AtFlags, Mode, OFlags, openat, unlinkat};
 
 use crate::disk;
@@ -132,18 +133,15 @@ pub(crate) fn write_incompressible(mut file: &File, bytes: usize) -> io::Result<
     flush(file, Durability::Unsynced)
 }
 
-/// Returns whether `mounts`, the text of `mountinfo`, shows a quota option for `device`.
-fn has_quota_option(mounts: &str, device: &str) -> bool {
-    // Each line has the device as its third field, and the options as its last field.
-    let lines = mounts.lines().filter(|line| line.split(' ').nth(2) == Some(device));
-    let mut options =
-        lines.filter_map(|line| line.rsplit(' ').next()).flat_map(|list| list.split(','));
+fn has_quota_option(mounts: &MountInfos, device: &str) -> bool {
+    let mounts = mounts.0.iter().filter(|mount| mount.majmin == device);
+    let mut options = mounts.flat_map(|mount| mount.super_options.keys());
     options.any(|option| option.contains("quota") && option != "noquota")
 }
 
 /// This process's mount table, read on first use.
-static MOUNTS: LazyLock<Option<String>> =
-    LazyLock::new(|| fs::read_to_string("/proc/self/mountinfo").ok());
+static MOUNTS: LazyLock<Option<MountInfos>> =
+    LazyLock::new(|| Process::myself().and_then(|process| process.mountinfo()).ok());
 
 /// The `statfs` magic numbers, from the headers of the kernel and of each file system.
 const KINDS: [(u32, FileSystemKind); 12] = [
@@ -192,6 +190,7 @@ mod tests {
     #[test]
     fn quota_is_detected_from_mount_options() {
         let mounts = "1 0 8:1 / /quota rw - xfs /dev/a rw,noquota\n2 1 8:2 / /b rw - ext4 /dev/b rw,usrquota\n";
+        let mounts = &procfs::FromRead::from_read(mounts.as_bytes()).unwrap();
         assert!(!has_quota_option(mounts, "8:1"));
         assert!(has_quota_option(mounts, "8:2"));
     }

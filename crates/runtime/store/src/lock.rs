@@ -198,10 +198,9 @@ struct HostId {
 impl HostId {
     fn current() -> HostId {
         let name = rustix::system::uname();
-        let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
         HostId {
             name: name.nodename().to_string_lossy().into_owned(),
-            boot_id: boot.unwrap_or_default().trim().to_owned(),
+            boot_id: procfs::sys::kernel::random::boot_id().unwrap_or_default(),
         }
     }
 }

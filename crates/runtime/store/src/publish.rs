@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
@@ -96,6 +96,18 @@ pub fn write_file(
     let result =
         write(&mut draft.file).and_then(|()| publish(&[draft], durability).into_iter().collect());
     result.inspect_err(|_| drop(fs::remove_file(temporary)))
+}
+
+/// Like [`write_file`], for contents that are in memory.
+///
+/// # Errors
+/// Fails if the file cannot be written.
+pub fn write_bytes(
+    path: &Path,
+    durability: Durability,
+    contents: impl AsRef<[u8]>,
+) -> io::Result<()> {
+    write_file(path, durability, |file| file.write_all(contents.as_ref()))
 }
 
 /// Returns the name of a file that is still being written.
@@ -196,8 +208,6 @@ const SYNCS_PER_THREAD_MIN: usize = 8;
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
-
     use super::*;
     use crate::disk::fault::{self, Plan};
 

@@ -1,6 +1,5 @@
 //! Finds the `muster` executable, which runs local workers.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::{self, Path, PathBuf};
 use std::{env, io};
 
@@ -18,10 +17,8 @@ pub fn find_program(bundled: &[PathBuf]) -> io::Result<PathBuf> {
     {
         return check_program(Path::new(&configured_path), "MUSTER_BIN");
     }
-    let search_path = env::var_os("PATH").unwrap_or_default();
-    let dirs = bundled.iter().cloned().chain(env::split_paths(&search_path));
-    let mut candidates = dirs.map(|dir| dir.join("muster"));
-    let found = candidates.find(|program| is_executable(program));
+    let found = bundled.iter().find_map(|dir| which::which(dir.join("muster")).ok());
+    let found = found.or_else(|| which::which("muster").ok());
     path::absolute(found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, NOT_INSTALLED))?)
 }
 
@@ -31,15 +28,11 @@ pub fn find_program(bundled: &[PathBuf]) -> io::Result<PathBuf> {
 /// # Errors
 /// Fails if the file cannot be executed.
 pub fn check_program(program: &Path, origin: &str) -> io::Result<PathBuf> {
-    if !is_executable(program) {
+    if which::which(path::absolute(program)?).is_err() {
         let program = program.display();
         let message =
             format!("{origin} names {program}, which does not exist or cannot be executed");
         return Err(io::Error::new(io::ErrorKind::NotFound, message));
     }
     path::absolute(program)
-}
-
-fn is_executable(path: &Path) -> bool {
-    path.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }

@@ -22,7 +22,7 @@ pub use blocks::{BlockEvent, Blocks, Compute};
 pub use calls::ChildProcesses;
 pub use local::LocalJobs;
 pub use local_sandbox::move_path;
-pub use manager::{MasterQueue, WorkflowMaster, write_port};
+pub use manager::{MasterQueue, WorkflowMaster};
 pub use signals::send_interrupts;
 
 /// A shell command with its files.

@@ -12,10 +12,11 @@ use muster_session::FileError;
 use muster_session::connect::find_master::{MasterLocation, projects_here};
 use muster_session::connect::joined;
 use muster_session::queue::catalog_addresses;
+use muster_store::publish::{Durability, write_bytes};
 use muster_study::dirs;
 
 use crate::engine::Reporter;
-use crate::engine::jobs::{MasterQueue, WorkflowJobEvent, WorkflowMaster, write_port};
+use crate::engine::jobs::{MasterQueue, WorkflowJobEvent, WorkflowMaster};
 
 /// Where the jobs of a workflow run, and how many at a time.
 #[derive(Clone, Debug)]
@@ -188,7 +189,8 @@ impl Place {
         let queue = MasterQueue::open(&workflow_master, keys, self.job_settings(), events.clone())?;
         let port = queue.address().port();
         if let Some(file) = &self.listen.port_file {
-            write_port(file, port)?;
+            write_bytes(file, Durability::Unsynced, format!("{port}\n"))
+                .map_err(|source| FileError::new(file, source))?;
         }
         reporter.message(&format!("workers connect to port {port}: work_queue_worker HOST {port}"));
         Ok(queue)

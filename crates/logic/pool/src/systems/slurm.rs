@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::Span;
+use muster_proto::text::quantity::parse_slurm_time;
 use muster_proto::text::shell::quote;
 use muster_proto::wire::JobEndCause::{self, Memory, NodeFailure, Preempted, TimeLimit};
 
@@ -89,7 +90,7 @@ impl Handler for Slurm {
                 granted: parts
                     .next()
                     .and_then(|cores| cores.parse().ok())
-                    .zip(parts.next().and_then(parse_run_time)),
+                    .zip(parts.next().and_then(parse_slurm_time).map(Span::secs)),
                 name: name.to_owned(),
                 id: id.to_owned(),
                 cluster: None,
@@ -299,15 +300,6 @@ pub(super) fn given_clusters(definition: &Definition) -> Vec<&str> {
     let configured =
         configured.or_else(|| variable("SBATCH_CLUSTERS")).or_else(|| variable("SLURM_CLUSTERS"));
     configured.unwrap_or_default().split(',').filter(|name| !name.is_empty()).collect()
-}
-
-/// Parses a run time such as `4:05`, `3:04:05` or `2-03:04:05`.
-fn parse_run_time(text: &str) -> Option<Span> {
-    let parts = text.rsplit([':', '-']).zip([1, 60, 3_600, 86_400]);
-    parts
-        .map(|(part, unit)| Some(u64::from(part.parse::<u16>().ok()?) * unit))
-        .sum::<Option<u64>>()
-        .map(Span::secs)
 }
 
 fn parse_state(state: &str, reason: &str) -> ListedState {

@@ -15,6 +15,7 @@ use muster_proto::catalog::{
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::text::quantity::counted;
 use muster_session::FileError;
+use muster_store::publish::{Durability, write_bytes};
 use muster_transport::catalog::CatalogClient;
 use serde::{Deserialize, Serialize};
 
@@ -87,9 +88,7 @@ pub fn snapshot(args: &SnapshotArgs) -> Result<ExitCode, CommandError> {
         Ok(Snapshot { schema: SCHEMA.to_owned(), revision: latest_revision, items })
     })?;
     let text = serde_json::to_string(&snapshot).map_err(JsonError)?;
-    let temporary = args.file.with_extension("new");
-    fs::write(&temporary, text + "\n")
-        .and_then(|()| fs::rename(&temporary, &args.file))
+    write_bytes(&args.file, Durability::Synced, text + "\n")
         .map_err(|source| FileError::new(&args.file, source))?;
     eprintln!(
         "muster: saved {} at revision {}",
@@ -128,14 +127,8 @@ pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
 
 /// Decodes an invitation's key, which is a hash in hexadecimal. Returns `None` for other keys.
 fn invitation_hash(key: &Key) -> Option<[u8; 32]> {
-    let mut hash = [0; 32];
-    if key.kind != KeyKind::Token || key.name.len() != 64 {
-        return None;
-    }
-    for (byte, digits) in hash.iter_mut().zip(key.name.as_bytes().chunks(2)) {
-        *byte = u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
-    }
-    Some(hash)
+    let hash: muster_proto::Digest = key.name.parse().ok()?;
+    (key.kind == KeyKind::Token).then_some(hash.0)
 }
 
 const SCHEMA: &str = "muster.catalog.snapshot/1";

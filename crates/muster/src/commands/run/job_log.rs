@@ -21,6 +21,7 @@ use muster_proto::os_text;
 use muster_proto::outcome::{Failure, OutcomeKind};
 use muster_session::FileError;
 use muster_session::run::{DeliveredTask, LoggedEnds};
+use muster_store::publish::{Durability, write_bytes};
 use muster_study::dirs;
 
 use crate::output::shell_quote;
@@ -167,10 +168,7 @@ fn normalize_encoding(path: &Path) -> io::Result<()> {
         // The log has no header, or `find_logged_outcomes` refuses it.
         return Ok(());
     }
-    let path = fs::canonicalize(path)?;
-    let temporary = path.with_extension(format!("{}.new", std::process::id()));
-    fs::write(&temporary, os_text::decode(&text))?;
-    fs::rename(temporary, path)
+    write_bytes(&fs::canonicalize(path)?, Durability::Synced, os_text::decode(&text))
 }
 
 fn invalid_line_error(line: usize) -> io::Error {

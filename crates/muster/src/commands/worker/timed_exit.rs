@@ -8,7 +8,8 @@ use muster_host::clock::Clock;
 use muster_host::runtime::limits::spawn_thread;
 use muster_node::host::ask_job_time_left;
 use muster_proto::{Span, Time};
-use rustix::process::{Pid, Signal, getpid, kill_process};
+use procfs::process::Process;
+use rustix::process::{Signal, getpid, kill_process};
 use tokio::sync::watch;
 
 /// Sends SIGTERM to this process once `is_needed` has stayed false for the duration that `timeout`
@@ -113,21 +114,15 @@ fn send_sigterm_to_self() {
 /// Whether any slot is running a task. The process tree is: worker, fork server, slot supervisors,
 /// tasks.
 pub fn has_task() -> bool {
-    let fork_servers = children_of(getpid());
+    let fork_servers = children_of(std::process::id());
     let supervisors = fork_servers.into_iter().flat_map(children_of);
     supervisors.into_iter().any(|supervisor| !children_of(supervisor).is_empty())
 }
 
-fn children_of(pid: Pid) -> Vec<Pid> {
-    let threads = fs::read_dir(format!("/proc/{pid}/task"));
+fn children_of(pid: u32) -> Vec<u32> {
+    let threads = Process::new(pid.cast_signed()).and_then(|process| process.tasks());
     let threads = threads.into_iter().flatten().flatten();
-    let lists =
-        threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok());
-    let parse = |list: String| -> Vec<Pid> {
-        let pids = list.split_ascii_whitespace();
-        pids.filter_map(|text| Pid::from_raw(text.parse().ok()?)).collect()
-    };
-    lists.flat_map(parse).collect()
+    threads.flat_map(|thread| thread.children().unwrap_or_default()).collect()
 }
 
 /// Polling interval of the timers.

@@ -356,8 +356,7 @@ impl OtherAttempt {
 
 /// The identifier of the host's current boot, which tells hosts apart.
 static BOOT_ID: LazyLock<String> = LazyLock::new(|| {
-    let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
-    id.map_or_else(|_| "unknown".to_owned(), |id| id.trim().to_owned())
+    procfs::sys::kernel::random::boot_id().unwrap_or_else(|_| "unknown".to_owned())
 });
 
 /// How often a heartbeat file is renewed.

@@ -10,7 +10,7 @@
 //! age limit.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -25,6 +25,7 @@ use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::logs::task_work::TaskWork;
 use muster_proto::wire::{PoolSize, PoolSummary};
 use muster_proto::{Lsn, RelPath, TaskId};
+use muster_store::publish::{Durability, write_file};
 use serde::{Deserialize, Serialize};
 
 mod index;
@@ -383,8 +384,17 @@ impl EventLog {
     /// Rewrites the file without the lines for which `is_old(offset, time)` is true. Always keeps
     /// the last line, because it shows which journal record the log has reached.
     fn drop_lines(&mut self, is_old: impl Fn(u64, Option<u64>) -> bool) -> io::Result<()> {
-        let new_path = self.path.with_extension("new");
-        let mut writer = BufWriter::new(File::create(&new_path)?);
+        write_file(&self.path, Durability::Synced, |file| self.copy_lines(file, is_old))?;
+        self.file = OpenOptions::new().read(true).append(true).open(&self.path)?;
+        self.rebuild_index().map(drop)
+    }
+
+    fn copy_lines(
+        &self,
+        target: &mut File,
+        is_old: impl Fn(u64, Option<u64>) -> bool,
+    ) -> io::Result<()> {
+        let mut writer = BufWriter::new(target);
         let mut reader = BufReader::new(File::open(&self.path)?);
         let mut line = Vec::new();
         let mut offset = 0;
@@ -410,10 +420,7 @@ impl EventLog {
             offset += line.len() as u64;
             line.clear();
         }
-        writer.into_inner()?.sync_all()?;
-        fs::rename(&new_path, &self.path)?;
-        self.file = OpenOptions::new().read(true).append(true).open(&self.path)?;
-        self.rebuild_index().map(drop)
+        writer.flush()
     }
 
     /// Returns the records of up to `LISTED_MAX` finished tasks with ids in `first..=last`.
@@ -477,6 +484,8 @@ const AGE_MAX_MS: u64 = 90 * 24 * 60 * 60 * 1_000;
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use std::sync::Arc;
 
     use muster_master::{LogRequest, TaskWithOutcome};

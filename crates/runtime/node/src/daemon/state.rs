@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
-use std::io::{self, Write};
+use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -16,7 +16,7 @@ use muster_proto::rng::mix;
 use muster_proto::served_people::OWNER;
 use muster_proto::{Peer, Role};
 use muster_store::journal::JOURNAL_DIR;
-use muster_store::publish::{Durability, write_file};
+use muster_store::publish::{Durability, write_bytes};
 use muster_transport::identity::Credentials;
 use muster_transport::keys::{Keys, recover};
 use rustix::fs::StatVfsMountFlags;
@@ -156,13 +156,13 @@ pub(super) fn remember_port(dir: &Path, port: u16) -> Result<(), DaemonError> {
 
 /// Writes a small file atomically: readers find the old text or the new one.
 pub(super) fn write_atomically(path: &Path, text: &str) -> Result<(), DaemonError> {
-    let result = write_file(path, Durability::Unsynced, |file| file.write_all(text.as_bytes()));
+    let result = write_bytes(path, Durability::Unsynced, text);
     result.map_err(|source| DaemonError::State { path: path.to_owned(), source })
 }
 
 /// Writes a small file atomically, and syncs it so that it survives a power cut.
 pub(super) fn write_durably(dir: &Path, name: &str, text: &str) -> io::Result<()> {
-    write_file(&dir.join(name), Durability::Synced, |file| file.write_all(text.as_bytes()))
+    write_bytes(&dir.join(name), Durability::Synced, text)
 }
 
 /// Returns a random number, using the standard library's randomly seeded hasher.

@@ -4,9 +4,10 @@ use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{io, thread};
 
 use muster_host::runtime::spawn_long;
+use procfs::process::Process;
 use rustix::process::Signal;
 use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
 use tokio::sync::oneshot;
@@ -24,8 +25,9 @@ use crate::host::is_grid_engine_job_suspended;
 /// # Panics
 /// Panics if called outside a tokio runtime.
 pub fn listen_for_shutdown() -> io::Result<Pin<Box<dyn Future<Output = ()> + Send>>> {
-    let status = fs::read_to_string("/proc/self/status")?;
-    let ignored = ignored_signals(&status);
+    // Bit 0 of the mask stands for signal 1.
+    let ignored =
+        Process::myself().and_then(|process| process.stat()).map_err(io::Error::other)?.sigignore;
     // The PBS batch system can only signal a whole job, including the worker's tasks. Muster
     // therefore stops a worker under PBS with SIGURG, which tasks ignore.
     let pbs_signal = muster_host::machine::variable("PBS_JOBID").map(|_| Signal::URG);
@@ -85,28 +87,7 @@ pub(crate) fn exit_after(delay: Duration) {
     });
 }
 
-/// Parses the mask of ignored signals from `/proc/PID/status`. Bit 0 stands for signal 1.
-fn ignored_signals(status: &str) -> u64 {
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok());
-    ignored.unwrap_or(0)
-}
-
 /// The signals that start a shutdown. SIGHUP arrives when a terminal closes. Batch systems send
 /// SIGUSR1, SIGUSR2 or SIGXCPU shortly before a job reaches its limit.
 pub(crate) const SHUTDOWN_SIGNALS: [Signal; 6] =
     [Signal::TERM, Signal::INT, Signal::HUP, Signal::USR1, Signal::USR2, Signal::XCPU];
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ignored_signals_are_read_from_the_status() {
-        let status = "Name:\tmuster\nSigBlk:\t0000000000000002\nSigIgn:\t0000000000001001\n";
-        let ignored = ignored_signals(status);
-        let is_ignored = |signal: Signal| ignored & (1 << (signal.as_raw() - 1)) != 0;
-        assert!(is_ignored(Signal::HUP) && is_ignored(Signal::PIPE));
-        assert!(!is_ignored(Signal::TERM));
-    }
-}

@@ -1,8 +1,6 @@
 //! Fills in the parts of a status reply that only the driver knows, such as link statistics and
 //! notes.
 
-use std::fs;
-
 use muster_host::clock::wall_ms;
 use muster_host::runtime::stalls;
 use muster_proto::reason::{NoteKind, OmittedItems, Sentence};
@@ -141,13 +139,8 @@ fn fill_link_status(status: &mut LinkStatus, links: &LinkTable, connections: &Co
 /// Returns this process's resident memory, or 0 if it is unknown. Safe to call in the event loop,
 /// because reading the `/proc` file takes only microseconds.
 fn rss_bytes() -> u64 {
-    let Ok(text) = fs::read_to_string("/proc/self/status") else {
-        return 0;
-    };
-    let kib = text.lines().find_map(|line| {
-        line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse::<u64>().ok()
-    });
-    kib.unwrap_or(0) * 1_024
+    let memory = procfs::process::Process::myself().and_then(|process| process.statm());
+    memory.map_or(0, |memory| memory.resident * procfs::page_size())
 }
 
 /// Adds notes about this host's problems. They go at the front, because a parent forwards only the

@@ -23,8 +23,8 @@ pub fn real_program(name: &str, search_path: Option<&str>) -> io::Result<PathBuf
     }
     let search_path =
         search_path.map(OsString::from).or_else(|| env::var_os("PATH")).unwrap_or_default();
-    let is_real = |path: &PathBuf| path.exists() && !is_link_to_muster(path);
-    let program = env::split_paths(&search_path).map(|dir| dir.join(name)).find(is_real);
+    let programs = which::which_in_global(name, Some(search_path));
+    let program = programs.into_iter().flatten().find(|path| !is_link_to_muster(path));
     program.ok_or_else(|| Errno::NOENT.into())
 }
 

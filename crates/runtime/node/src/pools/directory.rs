@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use muster_migrate::settings;
 use muster_pool::{Definition, ENDED_MAX, JobEvent, Pool};
+use muster_store::publish::{Durability, write_bytes};
 use muster_store::{FileError, create_private};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -178,13 +179,8 @@ fn read<T: DeserializeOwned>(
 
 /// Writes a JSON file atomically, so that a crash leaves no partial file.
 fn write<T: Serialize>(path: &Path, value: &T) -> Result<(), FileError> {
-    let temp_path = path.with_extension("new");
-    let result = serde_json::to_vec_pretty(value).map_err(io::Error::from).and_then(|text| {
-        let mut file = File::create(&temp_path)?;
-        file.write_all(&text)?;
-        file.sync_all()?;
-        fs::rename(&temp_path, path)
-    });
+    let text = serde_json::to_vec_pretty(value).map_err(io::Error::from);
+    let result = text.and_then(|text| write_bytes(path, Durability::Synced, text));
     result.map_err(|source| FileError::new(path, source))
 }
 

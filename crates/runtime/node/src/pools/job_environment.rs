@@ -3,11 +3,12 @@
 //! The variables are passed in a private file, because other users can read a job's attributes.
 
 use std::collections::BTreeMap;
-use std::{env, fs};
+use std::env;
 
 use muster_pool::Definition;
 use muster_proto::text::secrets::{is_proxy, is_secret};
 use muster_proto::text::shell::quote;
+use procfs::process::Process;
 
 use super::is_job_variable;
 use crate::host::is_in_batch_job;
@@ -39,9 +40,10 @@ pub(super) fn export_script(definition: &Definition) -> Option<String> {
         script += &format!("export {name}={}\n", quote(&value));
     }
     if !definition.options.iter().any(|option| option.contains("umask="))
-        && let Some(mask) = read_umask()
+        && let Ok(status) = Process::myself().and_then(|process| process.status())
+        && let Some(mask) = status.umask
     {
-        script += &format!("umask {mask}\n");
+        script += &format!("umask {mask:04o}\n");
     }
     Some(script)
 }
@@ -64,11 +66,4 @@ fn is_host_specific(name: &str) -> bool {
 fn may_be_set_by_batch_system(name: &str) -> bool {
     const PREFIXES: &str = "PBS_ SGE_ CONDOR_ _CONDOR_ KRB5CCNAME X509_USER_PROXY";
     is_job_variable(name) || PREFIXES.split(' ').any(|prefix| name.starts_with(prefix))
-}
-
-/// Reads the umask, in octal, from `/proc`. The `umask` system call is avoided because it would
-/// briefly change the mask for all threads.
-fn read_umask() -> Option<String> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
-    status.lines().find_map(|line| Some(line.strip_prefix("Umask:")?.trim().to_owned()))
 }

@@ -6,6 +6,7 @@ use std::io;
 use std::path::Path;
 
 use muster_proto::wire::DrainWindow;
+use muster_store::publish::{Durability, write_bytes};
 
 /// Reads the drain orders from `state_dir`.
 ///
@@ -34,10 +35,7 @@ pub fn update(
     lock.lock().ok();
     let mut windows = read(state_dir)?;
     change(&mut windows);
-    let temp_path = path.with_extension("new");
-    fs::write(&temp_path, serde_json::to_vec(&windows)?)?;
-    fs::File::open(&temp_path)?.sync_all()?;
-    fs::rename(temp_path, path)?;
+    write_bytes(&path, Durability::Synced, serde_json::to_vec(&windows)?)?;
     Ok(windows)
 }
 

@@ -4,11 +4,11 @@
 //! supported, the ledger keeps each mark as a small file in the foreman's state directory.
 
 use std::fs;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use muster_proto::RelPath;
-use muster_store::publish::{Durability, create_dirs, write_file};
+use muster_store::publish::{Durability, create_dirs, write_bytes};
 
 use super::{Mark, StampedMark};
 
@@ -30,7 +30,7 @@ impl Ledger {
         let entry = self.entry_path(path);
         let bytes = StampedMark::encode(stamp, mark)?;
         create_dirs(entry.parent().unwrap_or(&self.0), Durability::Synced)?;
-        write_file(&entry, Durability::Synced, |file| file.write_all(&bytes))
+        write_bytes(&entry, Durability::Synced, bytes)
     }
 
     fn entry_path(&self, path: &RelPath) -> PathBuf {

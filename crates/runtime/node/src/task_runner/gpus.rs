@@ -128,10 +128,7 @@ impl Gpus {
     ) -> Gpus {
         let nvidia_count = count_devices(dev_dir, "nvidia");
         let has_amd_driver = dev_dir.join("kfd").exists();
-        let has_nvidia_smi = || {
-            std::env::split_paths(&variable("PATH").unwrap_or_default())
-                .any(|dir| dir.join("nvidia-smi").exists())
-        };
+        let has_nvidia_smi = || which::which_in("nvidia-smi", variable("PATH"), ".").is_ok();
         // A set `ROCR` variable does not prove an AMD host, because NVIDIA hosts may set it too.
         let is_amd =
             nvidia_count == 0 && (has_amd_driver || variable(ROCR).is_some() && !has_nvidia_smi());

@@ -170,7 +170,8 @@ impl Proxy {
         let addresses = spawn_blocking(move || name.to_socket_addrs()).await??;
         let mut stream = TcpStream::connect(addresses.as_slice()).await?;
         let login = self.login.as_ref().map_or_else(String::new, |login| {
-            let login = data_encoding::BASE64.encode(&percent_decode(login));
+            let login = Vec::from_iter(percent_encoding::percent_decode_str(login));
+            let login = data_encoding::BASE64.encode(&login);
             format!("Proxy-Authorization: Basic {login}\r\n")
         });
         let request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{login}\r\n");
@@ -182,26 +183,6 @@ impl Proxy {
         }
         Ok((stream, String::from_utf8_lossy(&response).into_owned()))
     }
-}
-
-/// Decodes percent-escapes such as `%40`.
-fn percent_decode(text: &str) -> Vec<u8> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let code = part.get(..2).and_then(|code| u8::from_str_radix(code, 16).ok());
-        match code {
-            Some(code) => {
-                bytes.push(code);
-                bytes.extend(&part.as_bytes()[2..]);
-            }
-            None => {
-                bytes.push(b'%');
-                bytes.extend(part.as_bytes());
-            }
-        }
-    }
-    bytes
 }
 
 /// Returns whether a `no_proxy` entry matches `ip`: `*`, the address itself, or a network such as
@@ -247,7 +228,6 @@ mod tests {
         let login = Some("me:p%40ss".to_owned());
         assert_eq!(parse("http://me:p%40ss@proxy:8080"), Some(("proxy:8080".to_owned(), login)));
         assert_eq!(parse("socks5://proxy:1080"), None);
-        assert_eq!(percent_decode("me:p%40s%s%"), b"me:p@s%s%");
     }
 
     #[test]

@@ -25,6 +25,7 @@ use std::time::Duration;
 use muster_proto::certificates::life_cycle::{Need, RenewalAttempts};
 use muster_proto::certificates::{CertificateRefusal, SHARED_WORKER, derived_lifetime_ms};
 use muster_proto::{Peer, Role};
+use muster_store::publish::{Durability, write_bytes};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -534,8 +535,7 @@ fn read_lines(path: &Path) -> Option<Vec<String>> {
 
 fn write_lines(path: &Path, lines: &[String]) -> Result<(), IdentityError> {
     let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
-    let temp_path = path.with_extension(std::process::id().to_string());
-    let written = fs::write(&temp_path, text).and_then(|()| fs::rename(&temp_path, path));
+    let written = write_bytes(path, Durability::Unsynced, text);
     // Refresh the cache, so that this process's event loops see the new lines.
     key_files::read(path);
     written.map_err(|source| IdentityError::Disk { path: path.to_owned(), source })

@@ -94,9 +94,7 @@ fn list_jobs(system: &BatchSystem) -> Result<(), String> {
 }
 
 fn is_installed(program: &str) -> bool {
-    let search_path = env::var_os("PATH").unwrap_or_default();
-    real_program(program, None)
-        .is_ok_and(|program| env::split_paths(&search_path).any(|dir| dir.join(&program).is_file()))
+    real_program(program, None).is_ok_and(|program| which::which(program).is_ok())
 }
 
 fn has_variable(hints: &DetectionHints) -> bool {

@@ -4,7 +4,8 @@
 //! whether a shell, cron or systemd started the foreman.
 
 use std::collections::BTreeMap;
-use std::{env, fs};
+use std::env;
+use std::ffi::OsStr;
 
 use muster_node::host::is_in_batch_job;
 use muster_node::pools::is_job_variable;
@@ -110,11 +111,12 @@ pub fn secrets() -> Variables {
 
 /// Returns whether process `pid` is missing any of the secret variables that this process has.
 pub fn lacks_secrets(pid: u32) -> bool {
-    fs::read(format!("/proc/{pid}/environ")).is_ok_and(|bytes| {
-        let has_entry = |entry: String| {
-            bytes.split(|byte| *byte == 0).any(|candidate| candidate == entry.as_bytes())
-        };
-        secrets().iter().any(|(name, value)| !has_entry(format!("{name}={value}")))
+    let variables =
+        procfs::process::Process::new(pid.cast_signed()).and_then(|process| process.environ());
+    variables.is_ok_and(|variables| {
+        secrets().iter().any(|(name, value)| {
+            variables.get(OsStr::new(name)).is_none_or(|found| found != value.as_str())
+        })
     })
 }
 

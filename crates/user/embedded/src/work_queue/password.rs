@@ -40,7 +40,7 @@ pub fn keys_of_password(password: &[u8]) -> Result<PathBuf, CommandError> {
     // Fails only for an output length that scrypt does not support.
     scrypt::scrypt(password, SALT, &cost, &mut derived).map_err(|_| InvalidPassword)?;
     let (secret, name) = derived.split_at(SECRET_BYTES);
-    let name: String = name[..NAME_BYTES].iter().map(|byte| format!("{byte:02x}")).collect();
+    let name = data_encoding::HEXLOWER.encode(&name[..NAME_BYTES]);
     let dir = dirs::state()?.join("passwords").join(name);
     let secret = secret.try_into().map_err(|_| InvalidPassword)?;
     Authority::from_secret(&dir, secret)?;

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 /// Arguments that the user wrote as one string, quoted as in a shell.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QuotedWords {
     /// The string as written.
     pub text: String,

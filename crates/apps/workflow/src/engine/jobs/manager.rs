@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender};
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{io, thread};
 
 use muster_embedded::local_sites::StopMode;
 use muster_embedded::queue::{LocalWorkers, MasterSettings, OwningQueue};
@@ -510,17 +510,6 @@ fn to_job_end(ended: EndedTask) -> JobEnd {
         wall: ended.usage.wall,
         renamed: ended.downloaded.renamed,
     }
-}
-
-/// Writes a port number to a file atomically.
-///
-/// # Errors
-/// Fails if the file cannot be written.
-pub fn write_port(path: &Path, port: u16) -> Result<(), FileError> {
-    let temp_path = path.with_extension("new");
-    let result =
-        fs::write(&temp_path, format!("{port}\n")).and_then(|()| fs::rename(&temp_path, path));
-    result.map_err(|source| FileError::new(path, source))
 }
 
 /// The client type shown on status pages.

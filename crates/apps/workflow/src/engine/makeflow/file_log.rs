@@ -165,7 +165,7 @@ fn kill_orphaned_jobs(makeflow: &Makeflow, logged: &Logged, nesting: &Nesting) {
             .get(*rule as usize)
             .map(|rule| [b"/bin/sh\0-c\0", &*os_text::decode(&rule.command()), b"\0"].concat());
         let is_rule_process = || {
-            nesting.is_own_rule_process(&read_proc_file("environ"))
+            nesting.is_own_rule_process(*logged_pid)
                 || Some(read_proc_file("cmdline")) == expected_cmdline
         };
         let process = i32::try_from(*logged_pid).ok().and_then(Pid::from_raw);

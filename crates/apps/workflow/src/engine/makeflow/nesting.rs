@@ -58,13 +58,11 @@ impl Nesting {
     }
 
     /// Returns whether a process runs a rule of a workflow that uses the same log as this workflow.
-    /// `environment` is the contents of the process's `/proc/PID/environ`.
-    pub fn is_own_rule_process(&self, environment: &[u8]) -> bool {
-        let text = String::from_utf8_lossy(environment);
-        let mut values = text
-            .split('\0')
-            .filter_map(|variable| variable.strip_prefix(PARENTS_VARIABLE)?.strip_prefix('='));
-        let parent = values.next().and_then(|parents| parents.split_whitespace().last());
+    pub fn is_own_rule_process(&self, pid: u64) -> bool {
+        let process = procfs::process::Process::new(i32::try_from(pid).unwrap_or(0));
+        let variables = process.and_then(|process| process.environ()).unwrap_or_default();
+        let parents = variables.get(std::ffi::OsStr::new(PARENTS_VARIABLE));
+        let parent = parents.and_then(|parents| parents.to_str()?.split_whitespace().last());
         parent.is_some_and(|parent| parent.split('.').next() == self.identity.split('.').next())
     }
 

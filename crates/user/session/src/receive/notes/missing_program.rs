@@ -1,7 +1,6 @@
 //! Detects that a task's program was not found, and suggests a likely correction.
 
 use std::env;
-use std::os::unix::fs::PermissionsExt as _;
 
 use muster_plan::command_files::Listings;
 use muster_plan::syntax::printable;
@@ -56,10 +55,7 @@ pub(super) fn advice(name: &str) -> String {
     if name.contains([' ', '=']) && !local_path(name).exists() {
         return " To run a shell command line, put all of it in one pair of quotes.".to_owned();
     }
-    let is_program = |path: &str| {
-        let stat = local_path(path).metadata();
-        stat.is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
-    };
+    let is_program = |path: &str| which::which(local_path(path)).is_ok();
     let (directory, base) = name.split_at(name.rfind('/').map_or(0, |offset| offset + 1));
     let search_path = env::var("PATH").unwrap_or_default();
     let search_dirs = search_path.split(':').map(|dir| format!("{dir}/")).chain(["./".to_owned()]);
