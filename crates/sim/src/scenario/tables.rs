@@ -201,7 +201,7 @@ pub(super) enum ActionKind {
 pub(super) type DistValue = Spanned<ShortOrLong<Duration, DistTable>>;
 
 #[derive(Debug, Deserialize)]
-#[serde(rename_all = "lowercase", deny_unknown_fields)]
+#[serde(rename_all = "lowercase", deny_unknown_fields, expecting = "parameters in braces")]
 pub(super) enum DistTable {
     Uniform { low: Duration, high: PositiveDuration },
     Exponential { mean: PositiveDuration },
