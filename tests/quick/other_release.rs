@@ -54,7 +54,7 @@ fn status_names_each_peer_that_a_master_foreman_or_catalog_has_refused() {
     let problems = mismatches(&fixture.status(&selection));
     let text = fixture.run(format!("status {selection}"), SOON).ended_with(0).stdout;
     for (daemon, _, _, role, name, version) in peers {
-        let host = format!("campus/{role}/{name} at 127.0.0.1");
+        let host = format!("campus/{role}/{name} at 127.0.0.1 runs");
         let problem = problems.iter().find(|problem| problem.contains(&host)).expect(name);
         assert_names_both_releases(problem, version);
         let upgrades_peer = problem.ends_with("at 127.0.0.1");

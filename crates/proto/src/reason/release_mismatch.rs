@@ -5,7 +5,7 @@ use std::fmt::{self, Display, Formatter};
 use serde::{Deserialize, Serialize};
 
 use crate::diagnostic::{Diagnostic, ExitCode};
-use crate::peer::{Peer, Role};
+use crate::peer::Peer;
 
 /// A peer of another wire version, as seen by the process that has refused it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,30 +16,35 @@ pub struct ReleaseMismatch {
     /// The release that the peer names in its `Hello`.
     pub release: String,
     pub wire_version: u16,
-    /// The role of the process that has refused the peer.
-    pub own_role: Role,
+    /// The process that has refused the peer.
+    pub own_peer: Peer,
     pub own_release: String,
     pub own_wire_version: u16,
 }
 
 impl Display for ReleaseMismatch {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let noun = |role: Role| if role.is_person() { "client" } else { role.as_str() };
-        let other = format!("the {} at {}", noun(self.peer.role), self.address);
-        // A daemon's notes are shown by other processes, where "this" would mislead.
-        let article = if self.own_role.is_person() { "this" } else { "the" };
-        let own = format!("{article} {}", noun(self.own_role));
+        // Name a daemon, because other processes show its notes.
+        let own = if self.own_peer.role.is_person() {
+            "this client".to_owned()
+        } else {
+            self.own_peer.to_string()
+        };
         write!(
             f,
             "{} at {} runs release {} (wire version {}), but {own} runs release {} (wire version \
-             {}), so they refuse each other; upgrade {}",
+             {}), so they refuse each other; upgrade Muster {}",
             self.peer,
             self.address,
             self.release,
             self.wire_version,
             self.own_release,
             self.own_wire_version,
-            if self.wire_version < self.own_wire_version { &other } else { &own }
+            if self.wire_version < self.own_wire_version {
+                format!("at {}", self.address)
+            } else {
+                format!("on the host of {own}")
+            }
         )
     }
 }

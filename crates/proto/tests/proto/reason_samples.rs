@@ -78,7 +78,7 @@ pub fn note_kinds() -> Vec<NoteKind> {
         NoteKind::StoreAbsent { dir: text("/scratch/files") },
         NoteKind::SiteLate { site: text("b"), wait: Span::secs(290) },
         NoteKind::PaidBudgetLow { budget: Budget { project: None, person: None, since_ms: 0, core_time: TIME, is_paid: false }, used: TIME, contact: None },
-        NoteKind::ReleaseMismatch(muster_proto::reason::ReleaseMismatch { peer: foreman(), address: text("192.0.2.1"), release: text("a"), wire_version: 1, own_role: muster_proto::Role::Master, own_release: text("b"), own_wire_version: 2 }),
+        NoteKind::ReleaseMismatch(muster_proto::reason::ReleaseMismatch { peer: foreman(), address: text("192.0.2.1"), release: text("a"), wire_version: 1, own_peer: foreman(), own_release: text("b"), own_wire_version: 2 }),
     ]
 }
 

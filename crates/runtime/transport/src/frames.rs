@@ -212,11 +212,11 @@ fn record_refusal(
         },
         release: hello.release,
         wire_version: hello.newest,
-        own_role: credentials.peer().role,
+        own_peer: credentials.peer().clone(),
         own_release: env!("CARGO_PKG_VERSION").to_owned(),
         own_wire_version: VERSIONS.1,
     };
-    if credentials.refusals().record(&mismatch) && !mismatch.own_role.is_person() {
+    if credentials.refusals().record(&mismatch) && !mismatch.own_peer.role.is_person() {
         tracing::warn!("{mismatch}");
     }
     mismatch

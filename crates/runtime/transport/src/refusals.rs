@@ -147,8 +147,10 @@ mod tests {
     #[test]
     fn a_report_of_the_catalog_expires_and_repeats_no_own_entry() {
         let own = mismatch(Role::Foreman, "both");
-        let reported =
-            |name| ReleaseMismatch { own_role: Role::Catalog, ..mismatch(Role::Foreman, name) };
+        let reported = |name| ReleaseMismatch {
+            own_peer: peer(Role::Catalog, "c"),
+            ..mismatch(Role::Foreman, name)
+        };
         let of_catalog = vec![reported("both"), reported("other")];
         let mut table = RefusalTable { of_catalog, ..RefusalTable::default() };
 
@@ -158,13 +160,17 @@ mod tests {
         assert_eq!(table.list(Time(0) + REPORT_LIFETIME), [own]);
     }
 
+    fn peer(role: Role, name: &str) -> Peer {
+        Peer { role, site: "campus".to_owned(), name: name.to_owned() }
+    }
+
     fn mismatch(role: Role, name: &str) -> ReleaseMismatch {
         ReleaseMismatch {
-            peer: Peer { role, site: "campus".to_owned(), name: name.to_owned() },
+            peer: peer(role, name),
             address: "192.0.2.1".to_owned(),
             release: "a".to_owned(),
             wire_version: 1,
-            own_role: Role::Master,
+            own_peer: peer(Role::Master, "p"),
             own_release: "b".to_owned(),
             own_wire_version: 2,
         }
