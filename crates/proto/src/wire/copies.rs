@@ -135,10 +135,7 @@ pub enum CopyRefusal {
     #[error("the project already has another standby")]
     HasStandby,
     /// The catalog has no record of this primary.
-    #[error(
-        "no catalog has recorded the master as the primary; a standby needs a catalog whose \
-         replicas are all upgraded"
-    )]
+    #[error("no catalog has recorded the master as the primary; a standby needs a catalog")]
     NotRecorded,
     /// No standby is in sync.
     #[error("the project has no standby that is in sync")]

@@ -66,7 +66,7 @@ impl<'a> RecordedCommands<'a> {
                 predecessors.retain(|dependency| !is_from_option(dependency));
                 Some(current(predecessors))
             }
-            // Releases before wire version 9 did not record the context. Recompute it from the
+            // The record lacks the context. Recompute it from the
             // arguments, unless that could give a different answer now: `--env NAME` would copy
             // today's value, and `--after last` may select newer tasks.
             (None, Reading::Tasks { .. }) => {
