@@ -17,7 +17,8 @@ use crate::wire::bounded_decoder;
 ///
 /// `fixed` fields must not change once they have been stored. A new field is `required` if a reader
 /// that dropped it would give a wrong result, and otherwise `ignorable`. The Rust field name is
-/// also the encoded name.
+/// also the encoded name, so a stored field cannot simply be renamed. `field as "name"` gives a
+/// required field another encoded name.
 ///
 /// # Options
 /// `retired` lists names that stored values may contain, but that have no meaning. The reader skips
@@ -32,7 +33,7 @@ use crate::wire::bounded_decoder;
 macro_rules! tagged_fields {
     ($name:ident {
         fixed: [$($fixed:ident $(as $fixed_name:literal)? $(+ [$($joined:ident),*] via $codec:ident)?),* $(,)?],
-        required: [$($required:ident),* $(,)?],
+        required: [$($required:ident $(as $required_name:literal)?),* $(,)?],
         ignorable: [$($ignorable:ident),* $(,)?]
         $(, retired: [$($retired:ident),*])? $(,)?
     }) => {
@@ -62,7 +63,7 @@ macro_rules! tagged_fields {
                         return map.end();
                     }
                     let fields = Fields::default()
-                        $(.with(stringify!($required), true, $required))*
+                        $(.with([$($required_name,)? stringify!($required)][0], true, $required))*
                         $(.with(stringify!($ignorable), false, $ignorable))*;
                     let mut tuple = serializer.serialize_tuple(LENGTH)?;
                     $(tuple.serialize_element($fixed)?;)*
@@ -99,7 +100,7 @@ macro_rules! tagged_fields {
                     let fields: Vec<FieldRef<'de>> = parts.next_element()?.ok_or_else(truncated)?;
                     for field in fields {
                         match field.name {
-                            $(stringify!($required) => value.$required = field.read::<_, A::Error>()?,)*
+                            $(name if name == [$($required_name,)? stringify!($required)][0] => value.$required = field.read::<_, A::Error>()?,)*
                             $(stringify!($ignorable) => value.$ignorable = field.read::<_, A::Error>()?,)*
                             $($(stringify!($retired) => {})*)?
                             _ => field.skip::<A::Error>()?,

@@ -79,7 +79,7 @@ pub struct MadeInput {
 
 tagged_fields!(MadeInput {
     fixed: [producer, output, name, files, pack],
-    required: [merge],
+    required: [merge as "overlay"],
     ignorable: [],
 });
 

@@ -10,7 +10,7 @@ use muster_master::{DurableState, MasterEvent, StatePart, Submitted};
 use muster_migrate::journal::{self, StoredRecord, encode};
 use muster_migrate::{Format, MigrateError};
 use muster_proto::machine::Record as _;
-use muster_proto::task::{Dependency, DependencyKind, TaskBody};
+use muster_proto::task::{Dependency, DependencyKind, MadeInput, Merge, TaskBody};
 use muster_proto::wire::KnownState;
 use muster_proto::{Lsn, RelPath, TaskId, record};
 use muster_store::{Journal, JournalError, Limits};
@@ -54,6 +54,24 @@ fn files_of_a_task_of_release_2_become_inputs_and_then_a_checkpoint() {
         assert!(body.dependencies.is_empty());
         assert_eq!(body.checkpoint().unwrap().files[0].name.as_str(), "state");
     }
+}
+
+#[test]
+fn merged_input_keeps_its_stored_field_name() {
+    let merge = Merge::of_all_outputs(TaskId(2), "dir", 0).unwrap();
+    let name = RelPath::new("staged").unwrap();
+    let input = MadeInput {
+        producer: TaskId(2),
+        output: name.clone(),
+        name,
+        files: Vec::new(),
+        pack: None,
+        merge: Some(Box::new(merge)),
+    };
+    let event = MasterEvent::Received(TaskId(3), vec![input]);
+    let bytes = encode(&event);
+    assert!(bytes.windows(7).any(|window| window == b"overlay"));
+    assert_eq!(convert::<MasterEvent>(&bytes), [event]);
 }
 
 #[test]
