@@ -1,6 +1,6 @@
 """Builds a federation with the commands of docs/clusters, and then disturbs it in a seeded order.
 
-Usage: unshare --mount book.py MUSTER SEED [EARLIER_MUSTER]
+Usage: unshare --mount book.py MUSTER SEED
 
     lab  the first campus
     b    a Slurm that requires --account; a replica and the standby
@@ -10,7 +10,7 @@ Usage: unshare --mount book.py MUSTER SEED [EARLIER_MUSTER]
     carol  a colleague who reaches only the ssh port of lab
 
 Tasks run during each step. Afterwards their outputs are compared, and a new task has to run at each remaining site, with the
-environment of that site's login shell. With EARLIER_MUSTER, release 0.5 first builds the federation. Needs root.
+environment of that site's login shell. Needs root.
 """
 
 from __future__ import annotations
@@ -132,8 +132,7 @@ class Story:
         self.refused(book(ADD_WITH_STANDBY).partition(" -- ")[0], "account")
         self.type(book(ADD_WITH_STANDBY))
         self.type(book("site add c"))
-        if "muster-tunnel-d" not in self.type("muster service list"):
-            self.refused(book("site add d").replace(" --tunnel", ""), "--tunnel")
+        self.refused(book("site add d").replace(" --tunnel", ""), "--tunnel")
         self.refused(book("site add d") + " --standby", "cannot reach")
         self.type(book("site add d"))
         before = self.hosts["b"].must("muster service list")
@@ -146,23 +145,6 @@ class Story:
         self.hosts["c"].must("muster pool show local")
         kill_processes(self.hosts["c"], "muster foreman")
         assert "(started)" in self.type("muster site add c --ssh login.c2.example.org")
-
-    def upgrade(self, earlier: str) -> None:
-        """Lets an earlier release build the federation, and repeats its commands with this release."""
-        program = self.world.programs / "muster"
-        current = program.rename(program.with_name("current"))
-        shutil.copy(earlier, program)
-        lines = [book("up lab"), book(ADD_WITH_STANDBY).partition(" -- ")[0] + " --pool none", book("site add c"), book("site add d")]
-        for line in lines:
-            self.type(line)
-        with self.tasks_running():
-            current.rename(program)
-            for line in lines:
-                printed = self.type(line)
-                assert "started)" in printed and "was running" not in printed, printed
-                assert self.type(f"muster run --on lab {self.only_at('d')} hostname") == "d\n"
-        assert not (self.hosts["d"].home / ".local/state/muster/tunnel-port").exists(), "the port is still forwarded"
-        self.hosts["b"].must("rm .local/state/muster/foremen/b/no-pool")
 
     def down_and_up(self) -> None:
         """Stops the project for longer than a take-over takes, and types the command that was printed."""
@@ -306,8 +288,6 @@ def main() -> None:
         try:
             shutil.copy(sys.argv[1], world.programs / "muster")
             story = Story(world, int(sys.argv[2]))
-            if len(sys.argv) > 3:
-                story.upgrade(sys.argv[3])
             story.build()
             story.check_sites()
             story.check_health()

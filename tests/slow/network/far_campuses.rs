@@ -180,6 +180,12 @@ fn c11_documented_commands_build_and_maintain_a_federation() {
     }
 }
 
+/// `MUSTER_TEST_OLD_BIN` may name the executable from which the scenario upgrades.
+#[test]
+fn d3_up_upgrades_a_federation_with_running_tasks() {
+    run_network_scenario("upgrade.py", "upgrade");
+}
+
 #[test]
 fn ssh_sites_share_an_account_with_its_own_federation() {
     run_network_scenario("routes.py", "accounts");

@@ -102,6 +102,11 @@ impl Pool {
         self.expire_missing_jobs(now, definition, &present, &listing.silent_hosts);
     }
 
+    /// Returns the jobs that the last listing has shown, with their numbers.
+    pub fn listed_jobs(&self) -> impl Iterator<Item = (u64, &Job)> {
+        self.jobs.iter().filter(|(_, job)| job.live.is_listed).map(|(number, job)| (*number, job))
+    }
+
     /// Finds the number of a job that the batch system has renamed, by comparing job ids.
     ///
     /// While the pool was down, the batch system may have given a saved id to another job. So until

@@ -45,10 +45,7 @@ impl Pool {
         definition: &Definition,
         waiting: &[WaitingTasks],
     ) {
-        let outdated = self.jobs.iter().filter(|(_, job)| {
-            job.protection != definition.protection
-                || job.account_people != definition.account_people
-        });
+        let outdated = self.jobs.iter().filter(|(_, job)| job.is_outdated(definition));
         let mut retired = BTreeSet::from_iter(outdated.map(|(number, _)| *number));
         if definition.desired == Desired::Running {
             // Keep the oldest job until its idle timeout even if it is surplus, so that the next
@@ -294,6 +291,11 @@ impl ProposedJob<'_> {
 }
 
 impl Job {
+    /// Returns whether this job's workers trust other people, or allow other paths, than the pool.
+    pub fn is_outdated(&self, definition: &Definition) -> bool {
+        self.protection != definition.protection || self.account_people != definition.account_people
+    }
+
     /// Returns whether this job has no task, and was retired long enough ago that no task assignment
     /// can still be in flight. A worker that has lost its link may still have tasks.
     pub(crate) fn is_drained(&self, now: WallMs) -> bool {

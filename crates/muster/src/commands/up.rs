@@ -13,6 +13,7 @@ use muster_deploy::options::site_options::GivenOptions;
 use muster_deploy::pool_site::Site;
 use muster_deploy::services::{self, Manager};
 use muster_deploy::step::Step;
+use muster_deploy::upgrade::upgrade_all;
 use muster_deploy::{replace_host, tunnel};
 use muster_pool::{BatchSystem, Definition};
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -28,9 +29,12 @@ use crate::output::{print, print_steps, wait_for};
 ///
 /// The master and foreman run as services, so they keep running after you log out. While tasks are
 /// waiting, the pool submits workers to this host's batch system. If there is no batch system, a
-/// worker runs on this host. Repeat the command to change the pool, or after a reboot or upgrade.
-/// Sites added with `muster site add` are restarted too. A tunnel that needs a login prompts you.
+/// worker runs on this host. Repeat the command to change the pool, or after a reboot. Sites
+/// added with `muster site add` are restarted too. A tunnel that needs a login prompts you.
 /// `muster down` stops everything.
+///
+/// With a new executable, the command upgrades all projects on this host and all sites that ssh
+/// reaches. Running tasks continue from their checkpoints, or run again.
 ///
 /// Options that you omit keep their values, also after `muster down`. To unset an option, give it
 /// an empty value, as in `--prolog=`. `--confine=no` turns a flag off, and `-- ''` removes the
@@ -56,11 +60,14 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     let plan_site = |kind| kept_options::plan(&Site::named(name)?, kind, choice, &args.options);
     // This account has joined as a remote site, and the master runs elsewhere.
     if account::is_joined_site_only(name)? {
+        print_steps(upgrade_all()?.steps)?;
         return up_without_master(&plan_site(SiteKind::Joined)?);
     }
     // "home" is the site name in a master's certificate.
     account::may_run(Role::Master, "home").map_err(ClusterError::MayNotRunMaster)?;
     Daemon::master(name)?.on_this_host()?;
+    let upgrade = upgrade_all()?;
+    print_steps(upgrade.steps)?;
     if let Err(error) = muster_study::startup_variables::record() {
         tracing::warn!(%error, "cannot record the names of the exported variables");
     }
@@ -91,7 +98,7 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
         note_missing_site(name)?;
     }
     tunnel::start_all(service_manager)?;
-    let repairs = muster_deploy::remote_site::repair::repair_all(&location)?;
+    let repairs = muster_deploy::remote_site::repair::repair_all(&location, upgrade.missed)?;
     let not_ready = Vec::from_iter(repairs.iter().filter_map(|step| {
         if let Step::SiteNotReady { site, .. } = step { Some(site.clone()) } else { None }
     }));

@@ -65,6 +65,8 @@ fn describe(step: Step) -> String {
             "projects only {pattern}; to allow another project, set projects = \"{pattern}|NAME\" (or \".*\" for all) in\n         {rules}"
         ),
         Step::TunnelOpen { host } => format!("tunnel   to {host} (open)"),
+        Step::HostUpgraded => "services on this host (upgraded)".to_owned(),
+        Step::SiteUpgraded(site) => format!("site     {site} (upgraded)"),
         Step::SiteStarted(site) => format!("site     {site} (started)"),
         Step::SiteNotReady { site, problem } => {
             format!("site     {site} is not ready: {}", describe_problem(&site, &problem))
@@ -105,6 +107,9 @@ fn describe_problem(site: &str, problem: &SiteProblem) -> String {
         SiteProblem::NotConnected => {
             "its foreman runs, but has not connected; `muster net check --all` says why".to_owned()
         }
+        SiteProblem::NotUpgraded(reason) => format!(
+            "it is not upgraded ({reason}); repeat this command later, or run `muster site add {site}`"
+        ),
         SiteProblem::NotRepaired(reason) => {
             format!("{reason}; `muster site add {site}` logs in again and repairs it")
         }

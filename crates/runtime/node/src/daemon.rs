@@ -53,7 +53,7 @@ pub use master::{MasterOptions, MasterStart};
 pub use master_roles::{run_embedded_master, run_master};
 pub use muster_foreman::{SiteRules, SiteState};
 pub use muster_transfer::host_share::ShareDir;
-pub use read_journal::is_paired;
+pub use read_journal::{is_mirror, is_paired};
 pub use standby_driver::backup;
 pub use store_dir::{OWNER_LINK, STORE_DIR, STORES_DIR, clean_stopped_foreman};
 pub use task_log::{read_task_log, task_log_files};

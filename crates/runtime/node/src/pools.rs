@@ -8,6 +8,7 @@
 
 mod batch_command;
 mod directory;
+mod end_jobs;
 mod job_environment;
 mod job_output;
 mod job_variables;
@@ -25,6 +26,7 @@ mod variables;
 
 pub use batch_command::{Ran, run_command};
 pub use directory::{PoolDir, pools_of};
+pub use end_jobs::end_jobs;
 pub use job_output::job_output;
 pub use job_variables::is_job_variable;
 pub use keeper::{ParentLink, PoolParent, finish_removal, keep_pools};

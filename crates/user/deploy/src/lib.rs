@@ -3,6 +3,7 @@
 //! - [`services`] runs a daemon under systemd or cron.
 //! - [`cluster`] brings this host's master, foreman and pool to the state that `muster up` asks for.
 //! - [`remote_site`] does the same on another host, over ssh.
+//! - [`upgrade`] switches all these hosts to a new executable.
 //! - [`tunnel`] connects sites and users whose only network access is ssh.
 //! - [`joining`], [`replace_keys`] and [`key_spread`] obtain and distribute keys.
 //!
@@ -33,4 +34,5 @@ pub mod services;
 pub mod step;
 pub mod task_protection;
 pub mod tunnel;
+pub mod upgrade;
 pub mod waiting;

@@ -67,6 +67,15 @@ pub enum Notice {
     SiteMoved { site: String, from: String, to: String },
     #[error("muster: warning: the site's login shell runs no command, so its profile is not used")]
     NoLoginShell,
+    #[error("muster: upgrading; if this is interrupted, repeat the command")]
+    Upgrading,
+    #[error(
+        "muster: warning: the site {site} has joined by invitation, so its operator must upgrade it: \
+         install this release there, and run `muster up {site}`"
+    )]
+    InvitedSiteNotUpgraded { site: String },
+    #[error("muster: warning: workers of the replaced build may still run, in the pool {error}")]
+    JobsNotEnded { error: String },
     #[error("muster: {message}")]
     Draining { message: String },
     #[error("muster: logging in at {host}")]

@@ -30,6 +30,7 @@ use muster_session::FileError;
 use muster_study::dirs;
 use serde::{Deserialize, Serialize};
 
+use crate::upgrade::build::Build;
 use crate::{private_file, tunnel};
 
 /// The internal commands behind `muster site add` and `muster site remove`.
@@ -45,6 +46,8 @@ pub enum HelperCommand {
     },
     /// Print the release identifier that `muster site add` compares
     Release,
+    /// Print the digest of this executable
+    Digest,
     /// Print the variables, umask and limits of this process
     Environment,
 }
@@ -62,7 +65,11 @@ impl HelperCommand {
                 tunnel::person::open_for_command(keys).map(|()| ExitCode::Success)
             }
             HelperCommand::Release => {
-                println!("{}", install::RELEASE);
+                println!("{}", *install::RELEASE);
+                Ok(ExitCode::Success)
+            }
+            HelperCommand::Digest => {
+                println!("{}", Build::current()?.digest);
                 Ok(ExitCode::Success)
             }
             HelperCommand::Environment => login::print_environment(),
@@ -81,6 +88,8 @@ pub struct SiteRecord {
     pub addresses: Vec<String>,
     /// The project for which the site was added.
     pub project: Option<String>,
+    /// The build of this host when it last set up or upgraded the site.
+    pub build: Option<Build>,
 }
 
 impl SiteRecord {
@@ -121,6 +130,8 @@ pub enum SiteError {
         "the ssh session with {0} has ended early; see the messages above. It is safe to repeat this command"
     )]
     SessionEnded(String),
+    #[error("ssh to {0} has failed; see the messages above")]
+    Unreachable(String),
     #[error("this executable cannot run at {0}, so nothing was changed there. Install the portable build of Muster {version} for that host as ~/.local/bin/muster (`cargo xtask release` builds it), and repeat this command", version = env!("CARGO_PKG_VERSION"))]
     CannotRun(String),
 }
@@ -152,6 +163,7 @@ impl Diagnostic for SiteError {
             SiteError::Failed(_)
             | SiteError::LoginRejected(_)
             | SiteError::SessionEnded(_)
+            | SiteError::Unreachable(_)
             | SiteError::CannotRun(_) => ExitCode::Failed,
         }
     }

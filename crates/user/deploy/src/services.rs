@@ -176,6 +176,13 @@ pub fn remove(definition: &ServiceDefinition) -> Result<(), CommandError> {
     Ok(())
 }
 
+/// Stops a service, and keeps systemd and cron from restarting it. Its definition stays.
+pub fn halt(definition: &ServiceDefinition) -> Result<(), CommandError> {
+    systemd::remove(definition)?;
+    cron::remove(definition)?;
+    stop_process(definition)
+}
+
 /// Stops the process of a service, if it runs on this host.
 pub fn stop_process(definition: &ServiceDefinition) -> Result<(), CommandError> {
     if let ServiceLocation::Process(pid) = definition.location()? {

@@ -49,6 +49,9 @@ pub enum Step {
     TunnelOpen {
         host: String,
     },
+    /// The services on this host have been switched to a new executable.
+    HostUpgraded,
+    SiteUpgraded(String),
     SiteStarted(String),
     SiteNotReady {
         site: String,
@@ -110,4 +113,6 @@ pub enum SiteProblem {
     NotConnected,
     /// The site's services could not be restarted over ssh, for the given reason.
     NotRepaired(String),
+    /// The site still has another build, for the given reason.
+    NotUpgraded(String),
 }

@@ -33,7 +33,7 @@ mod state;
 use state::TunnelState;
 
 use crate::notice::{Notice, notify};
-use crate::remote_site::ssh::Ssh;
+use crate::remote_site::ssh::{Prompts, Ssh};
 use crate::remote_site::{SiteError, install};
 use crate::services;
 use crate::services::definition::{ServiceDefinition, ServiceLocation};
@@ -76,7 +76,7 @@ pub fn open<T>(
 ) -> Result<T, CommandError> {
     let existing = services::find_here(desired.name())?;
     let state = TunnelState::of(desired);
-    let is_current = state.is_open && state.release == install::RELEASE;
+    let is_current = state.is_open && state.release == *install::RELEASE;
     if is_current && existing.as_ref().is_some_and(|existing| existing.runs_as(desired)) {
         // The tunnel keeps running, but save the definition anyway. It names the user's current
         // `ssh-agent` socket, which the keeper needs when it reconnects.
@@ -108,6 +108,7 @@ pub fn reopen(service: &ServiceDefinition, host: &str) -> Result<Step, CommandEr
 /// tunnel that is down tries once more at once. If it needs a login, the user is prompted instead,
 /// where that is possible.
 pub fn start_all(manager: Manager) -> Result<(), CommandError> {
+    let can_prompt = Prompts::if_possible() == Prompts::Allowed;
     let mut restarted = Vec::new();
     for (_, service) in site_tunnels() {
         if matches!(service.location()?, ServiceLocation::Elsewhere(_)) {
@@ -118,14 +119,14 @@ pub fn start_all(manager: Manager) -> Result<(), CommandError> {
         if state.is_open && service.runs_as(&desired) {
             desired.save()?;
             manager.enable(&desired)?;
-        } else if state.needs_login() && can_prompt() {
+        } else if state.needs_login() && can_prompt {
             log_in(manager, &desired)?;
         } else {
             restart(manager, &desired, &state.for_one_more_try())?;
             restarted.push(desired);
         }
     }
-    for service in restarted.iter().filter(|_| can_prompt()) {
+    for service in restarted.iter().filter(|_| can_prompt) {
         if wait_until_open(service).is_err() && TunnelState::of(service).needs_login() {
             log_in(manager, service)?;
         }
@@ -139,11 +140,6 @@ fn log_in(manager: Manager, service: &ServiceDefinition) -> Result<(), CommandEr
     let has_logged_in = ssh_of(service)?.log_in();
     let state = TunnelState::of(service);
     restart(manager, service, &if has_logged_in { state.for_one_more_try() } else { state })
-}
-
-fn can_prompt() -> bool {
-    std::fs::File::open("/dev/tty").is_ok()
-        || std::env::var_os("SSH_ASKPASS_REQUIRE").is_some_and(|value| value != "never")
 }
 
 /// Returns the connection on which the user logs in at a site that has, or will get, a tunnel. It

@@ -17,7 +17,7 @@ use muster_deploy::remote_site::ssh::Ssh;
 use muster_deploy::remote_site::{SiteError, SiteRecord};
 use muster_deploy::services::Manager;
 use muster_deploy::step::Step;
-use muster_deploy::{private_file, tunnel};
+use muster_deploy::{private_file, tunnel, upgrade};
 use muster_host::clock::wall_ms;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::copies::CopyRequest;
@@ -101,7 +101,7 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     let has_tunnel = args.tunnel || tunnel::find(site).is_some();
     let ssh = if has_tunnel { tunnel::ssh_for_user(site, &host)? } else { Ssh::plain(&host) };
     let site_spec = build_site_spec(args, &project, &authority, has_tunnel)?;
-    let mut session = Session::open(&ssh, site)?;
+    let mut session = upgrade::open_site(&ssh, site)?;
     refuse_unreachable(
         &host,
         &session.send_request::<Vec<Listening>>(&Request::Check(site_spec.clone()))?,
@@ -134,6 +134,7 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     }
     result?;
     drop(session);
+    upgrade::record_upgrade(site)?;
     wait_until_complete(args, &authority, &master)?;
     print(&format!("{site} is linked. Its tasks and workers: muster status\n"))
 }

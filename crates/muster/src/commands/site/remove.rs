@@ -22,7 +22,7 @@ use muster_deploy::remote_site::session::Session;
 use muster_deploy::remote_site::ssh::Ssh;
 use muster_deploy::remote_site::{SiteError, SiteRecord};
 use muster_deploy::step::Step;
-use muster_deploy::{private_file, tunnel};
+use muster_deploy::{private_file, tunnel, upgrade};
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::copies::CopyRequest;
@@ -125,9 +125,9 @@ fn log_in(args: &RemoveArgs, record: &SiteRecord) -> Result<Session, CommandErro
     let site = &args.site;
     let host = super::ssh_host(args.ssh.as_ref(), record)?;
     let Some(service) = tunnel::find(site) else {
-        return Session::open(&Ssh::plain(&host), site);
+        return upgrade::open_site(&Ssh::plain(&host), site);
     };
-    let session = Session::open(&tunnel::ssh_for_user(site, &host)?, site)?;
+    let session = upgrade::open_site(&tunnel::ssh_for_user(site, &host)?, site)?;
     if !args.force {
         tunnel::reopen(&service, &host)?;
     }

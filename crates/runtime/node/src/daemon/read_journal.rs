@@ -27,3 +27,8 @@ pub fn is_paired(state_dir: &Path) -> bool {
     RoleFile::load(state_dir)
         .is_ok_and(|file| matches!(file.role(), CopyRole::Paired | CopyRole::Mirror(_)))
 }
+
+/// Returns whether `state_dir` belongs to a master that follows another master.
+pub fn is_mirror(state_dir: &Path) -> bool {
+    RoleFile::load(state_dir).is_ok_and(|file| matches!(file.role(), CopyRole::Mirror(_)))
+}

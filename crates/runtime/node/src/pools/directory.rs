@@ -6,12 +6,12 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use muster_migrate::settings;
-use muster_pool::{Definition, ENDED_MAX, JobEvent, Pool};
+use muster_pool::{Definition, Desired, ENDED_MAX, JobEvent, Pool};
 use muster_store::publish::{Durability, write_bytes};
 use muster_store::{FileError, create_private};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// A pool's directory. It holds the pool's definition (edited by users), its state (updated by the
 /// foreman), and a subdirectory for each job.
@@ -59,6 +59,34 @@ impl PoolDir {
         let result = create_private(&self.0);
         result.map_err(|source| FileError::new(&self.0, source))?;
         write(&self.0.join(DEFINITION), definition)
+    }
+
+    /// Pauses a running pool until [`PoolDir::resume_after_upgrade`]. The definition is edited as
+    /// plain JSON, so that it keeps the format that the running foreman reads.
+    pub fn pause_for_upgrade(&self) -> Result<(), FileError> {
+        let mut definition: Value = read(&self.0.join(DEFINITION), |_| {})?;
+        if definition["desired"] != json!(Desired::Running) {
+            return Ok(());
+        }
+        write(&self.0.join(UPGRADE_FILE), &true)?;
+        definition["desired"] = json!(Desired::Paused);
+        write(&self.0.join(DEFINITION), &definition)
+    }
+
+    /// Resumes the pool if [`PoolDir::pause_for_upgrade`] has paused it.
+    pub fn resume_after_upgrade(&self) -> Result<(), FileError> {
+        let marker = self.0.join(UPGRADE_FILE);
+        if !marker.exists() {
+            return Ok(());
+        }
+        let mut definition: Value = read(&self.0.join(DEFINITION), |_| {})?;
+        if definition["desired"] == json!(Desired::Paused) {
+            definition["desired"] = json!(Desired::Running);
+            // Make the pool forget that jobs were cancelled before their workers connected.
+            definition["resumed"] = json!(definition["resumed"].as_u64().unwrap_or_default() + 1);
+            write(&self.0.join(DEFINITION), &definition)?;
+        }
+        fs::remove_file(&marker).map_err(|source| FileError::new(&marker, source))
     }
 
     /// Returns whether a trial (a test submission) has shown that the batch system accepts the
@@ -167,7 +195,7 @@ impl PoolDir {
 
 fn read<T: DeserializeOwned>(
     path: &Path,
-    convert: fn(&mut serde_json::Value),
+    convert: fn(&mut Value),
 ) -> Result<T, FileError> {
     let value = fs::read(path).and_then(|text| {
         let mut value = serde_json::from_slice(&text)?;
@@ -193,6 +221,7 @@ const OLD_EVENTS: &str = "events.old.jsonl";
 /// four hours.
 const EVENTS_BYTES_MAX: u64 = 64 << 20;
 const JOBS: &str = "jobs";
+const UPGRADE_FILE: &str = "paused-for-upgrade";
 const TRIAL_PASSED_FILE: &str = "tried";
 
 /// Returns the directory that holds a foreman's pools.

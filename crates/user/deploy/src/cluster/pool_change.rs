@@ -9,6 +9,7 @@ use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::text::quantity::counted;
 use muster_proto::text::shell::quote_line;
+use muster_transport::keys::account_people;
 
 use crate::notice::{Notice, notify};
 use crate::pool_site::{
@@ -72,7 +73,8 @@ impl PoolChange {
         // No further trial submission is needed: if the jobs changed, the caller has already
         // checked that the batch system accepts them.
         dir.mark_trial_passed();
-        wait_for_retirement(dir, &self.target)?;
+        let account_people = account_people(&site.parent()?.keys);
+        wait_for_retirement(dir, &Definition { account_people, ..self.target.clone() })?;
         if self.kind == PoolChangeKind::New {
             confirm_new_pool(site, dir, &self.target).or_else(|error| {
                 // Without its earlier pool, the next `muster up` might choose a local pool.
@@ -161,13 +163,13 @@ fn wait_for_empty_queue(dir: &PoolDir) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Waits until the workers with another protection than `target`'s take no more tasks.
+/// Waits until the workers that `target` makes outdated take no more tasks.
 fn wait_for_retirement(dir: &PoolDir, target: &Definition) -> Result<(), CommandError> {
     let clock = Clock::start();
     let mut deadline = clock.now() + CANCEL_TIMEOUT;
     while clock.now() < deadline {
         let state = dir.state()?;
-        if state.jobs.values().all(|job| job.protection == target.protection) {
+        if !state.jobs.values().any(|job| job.is_outdated(target)) {
             break;
         }
         if state.has_noticed_resume(target) {

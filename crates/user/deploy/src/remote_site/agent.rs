@@ -22,7 +22,7 @@ use super::protocol::{self, Failure, Hello, Request, Wanted};
 use super::reach::{Listening, Responder};
 use super::ssh::Ssh;
 use super::ssh_log::SshLog;
-use super::{keys, login, removal, repair, supervision};
+use super::{install, keys, login, removal, repair, supervision};
 use crate::cluster::daemon::Daemon;
 use crate::cluster::kept_options;
 use crate::cluster::site_plan::SiteKind;
@@ -33,6 +33,7 @@ use crate::services::definition::{ServiceLocation, this_host};
 use crate::services::{self, Manager};
 use crate::step::Step;
 use crate::tunnel::far_end;
+use crate::upgrade::phase::{Phase, outdated_on_any_host};
 use crate::waiting::Waiting;
 
 /// Answer the requests of `muster site add` and `muster site remove` on standard input
@@ -51,6 +52,7 @@ pub struct AgentArgs {
 enum Stage {
     Login,
     Hop,
+    Install,
 }
 
 /// Runs the agent after two start-up stages. In the `Login` stage, the agent re-executes itself
@@ -78,7 +80,7 @@ pub fn run(args: &AgentArgs) -> Result<ExitCode, CommandError> {
         let supervise = move || supervision::keep_services_running(&site);
         far_end::run_at_site(&dirs::keys()?, supervise).map_err(DaemonError::System)?;
     } else {
-        serve(&site)?;
+        serve(args, &site)?;
     }
     Ok(ExitCode::Success)
 }
@@ -113,9 +115,14 @@ fn hop(args: &AgentArgs, host: &str) -> io::Result<bool> {
     Ok(is_success)
 }
 
-fn serve(site: &Site) -> Result<(), FileError> {
-    // The probe port is 0, because only the relay of a user's tunnel opens one.
-    send(&Hello::new(0))?;
+fn serve(args: &AgentArgs, site: &Site) -> Result<(), FileError> {
+    if args.after.contains(&Stage::Install) {
+        // Answer the request that has started this process.
+        send_result(Ok(()))?;
+    } else {
+        // The probe port is 0, because only the relay of a user's tunnel opens one.
+        send(&Hello::new(0))?;
+    }
     let mut responders = Vec::new();
     let mut suspension = None;
     while let Some(request) = protocol::receive(&mut io::stdin().lock()) {
@@ -144,12 +151,33 @@ fn serve(site: &Site) -> Result<(), FileError> {
                     .and_then(|joined| Ok([joined, set_up(site, &wanted)?].concat())),
             ),
             Request::ListStandbys => send_result(removal::list_standbys(site)),
+            Request::PrepareUpgrade => send_result(prepare_upgrade()),
+            Request::Upgrade(Phase::Install) => send_result(continue_as_installed()),
+            Request::Upgrade(phase) => send_result(phase.run()),
             Request::Drain => send_result(removal::drain(site)),
             Request::RemoveServices => send_result(removal::remove_services(site)),
             Request::RemoveRest => send_result(removal::remove_replica_and_keys(site)),
         }?;
     }
     Ok(())
+}
+
+/// Fails if an outdated service belongs to another login node. Returns the site's projects.
+fn prepare_upgrade() -> Result<Vec<String>, CommandError> {
+    for service in outdated_on_any_host()? {
+        services::find_here(service.name())?;
+    }
+    services::projects()
+}
+
+/// If this process runs an uploaded executable, installs it, and continues the session in the
+/// installed executable. The services that the agent starts then have a lasting path.
+fn continue_as_installed() -> Result<(), CommandError> {
+    let Some(program) = install::keep_upload().map_err(DaemonError::System)? else {
+        return Ok(());
+    };
+    let error = Command::new(program).args(env::args_os().skip(1)).arg("--after=install").exec();
+    Err(DaemonError::System(error).into())
 }
 
 fn send_result(result: Result<impl Serialize, CommandError>) -> Result<(), FileError> {

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::batch_system::PoolChoice;
 use crate::options::site_options::GivenOptions;
 use crate::services::definition::this_host;
+use crate::upgrade::phase::Phase;
 
 /// A request to the agent. The reply is a `Result<T, Failure>`, where `T` depends on the request.
 #[derive(Debug, Serialize, Deserialize)]
@@ -33,6 +34,11 @@ pub enum Request {
     RemoveRest,
     /// Starts any installed services that are not running. Returns `Repaired`.
     Repair(CurrentAddresses),
+    /// Checks that the agent can stop the site's outdated services. Returns `Vec<String>`, the
+    /// projects that have a master at the site.
+    PrepareUpgrade,
+    /// Carries out one phase of an upgrade. Returns `()`.
+    Upgrade(Phase),
 }
 
 /// The addresses at which a site without an ssh tunnel can reach the federation now.
@@ -107,7 +113,7 @@ pub struct Hello {
 
 impl Hello {
     pub fn new(probe_port: u16) -> Hello {
-        Hello { host: this_host(), release: super::install::RELEASE.to_owned(), probe_port }
+        Hello { host: this_host(), release: super::install::RELEASE.clone(), probe_port }
     }
 }
 

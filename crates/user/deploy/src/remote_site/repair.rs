@@ -31,13 +31,21 @@ use crate::{services, tunnel};
 
 /// Repairs all sites added with `muster site add` in parallel, and waits for them to connect to the
 /// master at `location`. Returns a line of the report (`Step`) for each site that was started or is
-/// not ready.
-pub fn repair_all(location: &MasterLocation) -> Result<Vec<Step>, CommandError> {
-    let records = SiteRecord::all()?;
+/// not ready. The sites that an upgrade has `missed` are only reported.
+pub fn repair_all(
+    location: &MasterLocation,
+    missed: BTreeMap<String, String>,
+) -> Result<Vec<Step>, CommandError> {
+    let mut records = SiteRecord::all()?;
+    records.retain(|site, _| !missed.contains_key(site));
+    let outdated = missed.into_iter().map(|(site, reason)| Step::SiteNotReady {
+        site,
+        problem: SiteProblem::NotUpgraded(reason),
+    });
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     // A command that has selected a site's keys acts as that site, so it repairs no other sites.
     if records.is_empty() || site_keys::selected().is_some() {
-        return Ok(Vec::new());
+        return Ok(outdated.collect());
     }
     let federation = user_credentials(None)?.federation().to_owned();
     let mut results = BTreeMap::new();
@@ -68,7 +76,7 @@ pub fn repair_all(location: &MasterLocation) -> Result<Vec<Step>, CommandError> 
         };
         Some(Step::SiteNotReady { site, problem })
     };
-    Ok(results.into_iter().filter_map(describe).collect())
+    Ok(results.into_iter().filter_map(describe).chain(outdated).collect())
 }
 
 fn repair(

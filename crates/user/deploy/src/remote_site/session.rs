@@ -8,7 +8,7 @@ use muster_proto::diagnostic::CommandError;
 use serde::de::DeserializeOwned;
 
 use super::protocol::{self, Failure, Hello, Request};
-use super::ssh::Ssh;
+use super::ssh::{Prompts, Ssh};
 use super::{SiteError, install};
 
 /// A connection to a running agent. The agent exits when the session is dropped.
@@ -19,9 +19,10 @@ pub struct Session {
 }
 
 impl Session {
-    /// Logs in, installs this program in `~/.local/bin`, and starts its agent for a site.
-    pub fn open(ssh: &Ssh, site: &str) -> Result<Session, CommandError> {
-        let (child, replies) = install::agent(ssh, site)?;
+    /// Logs in, and starts this program as the agent of a site. An executable that the site already
+    /// has is not replaced yet; see [`crate::upgrade::open_site`].
+    pub(crate) fn open(ssh: &Ssh, site: &str, prompts: Prompts) -> Result<Session, CommandError> {
+        let (child, replies) = install::agent(ssh, site, prompts)?;
         let mut session = Session { host: ssh.host.clone(), ssh: child, replies };
         protocol::receive::<Hello>(&mut session.replies).ok_or_else(|| session.ended_error())?;
         Ok(session)
@@ -41,7 +42,7 @@ impl Session {
         let replies = BufReader::new(child.stdout.take().expect("the streams of ssh are piped"));
         let mut session = Session { host: ssh.host.clone(), ssh: child, replies };
         match protocol::receive::<Hello>(&mut session.replies) {
-            Some(hello) if hello.release == install::RELEASE => Ok(session),
+            Some(hello) if hello.release == *install::RELEASE => Ok(session),
             Some(_) => Err(SiteError::Failed("it runs another release of Muster".to_owned())),
             None => {
                 drop(session);
@@ -55,8 +56,17 @@ impl Session {
 
     /// Sends a request, and returns the agent's answer.
     pub fn send_request<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, SiteError> {
+        self.send(request)?;
+        self.receive()
+    }
+
+    pub(crate) fn send(&mut self, request: &Request) -> Result<(), SiteError> {
         protocol::send(self.ssh.stdin.as_mut().expect("the streams of ssh are piped"), request)
-            .map_err(|_| self.ended_error())?;
+            .map_err(|_| self.ended_error())
+    }
+
+    /// Waits for the answer to the last request.
+    pub(crate) fn receive<T: DeserializeOwned>(&mut self) -> Result<T, SiteError> {
         let answer: Result<T, Failure> =
             protocol::receive(&mut self.replies).ok_or_else(|| self.ended_error())?;
         let host = &self.host;

@@ -38,6 +38,22 @@ enum Sharing {
     OwnSocket(String),
 }
 
+/// Whether `ssh` may ask the user for a password or a second factor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Prompts {
+    Allowed,
+    Never,
+}
+
+impl Prompts {
+    /// Allows prompts if there is a terminal or an askpass program to show them.
+    pub fn if_possible() -> Prompts {
+        let can_prompt = fs::File::open("/dev/tty").is_ok()
+            || std::env::var_os("SSH_ASKPASS_REQUIRE").is_some_and(|value| value != "never");
+        if can_prompt { Prompts::Allowed } else { Prompts::Never }
+    }
+}
+
 /// How a session reaches its host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Login {
@@ -124,9 +140,9 @@ impl Ssh {
 
     /// Returns an `ssh` command that runs `arguments` on the host and may prompt for a password.
     pub fn interactive(&self, arguments: &[String]) -> Command {
-        let mut line = self.base_options();
+        let mut line = self.base_options().options(&KEEP_ALIVE).options(&["ConnectTimeout=60"]);
         if !matches!(self.sharing, Sharing::AsConfigured | Sharing::Off) {
-            line = line.options(&SHARE).options(&KEEP_ALIVE);
+            line = line.options(&SHARE);
         }
         self.command(line, arguments)
     }

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::environment::{self, ProcessSettings, Variables};
 use crate::private_file;
+use crate::upgrade::build::Build;
 
 /// A service's command and environment, as stored in its directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -40,6 +41,9 @@ pub struct ServiceDefinition {
     /// The host on which the service was installed. Other hosts may share the home directory.
     #[serde(default)]
     host: Option<String>,
+    /// The build that has installed the service, or has last upgraded it.
+    #[serde(default)]
+    pub(crate) build: Option<Build>,
     /// The directory that holds the service's definition, log and lock.
     #[serde(skip)]
     place: PathBuf,
@@ -61,6 +65,7 @@ impl ServiceDefinition {
             environment,
             settings: Some(ProcessSettings::current()),
             host: Some(this_host()),
+            build: Some(Build::current()?.clone()),
             place: services_dir()?.join(name),
         })
     }
@@ -139,6 +144,30 @@ impl ServiceDefinition {
     /// Returns the program's arguments.
     pub fn words(&self) -> &[String] {
         &self.words
+    }
+
+    /// Returns the value of an option, such as `--site`, in the service's arguments.
+    pub(crate) fn option(&self, name: &str) -> Option<&str> {
+        self.words.iter().enumerate().find_map(|(index, word)| match word.strip_prefix(name)? {
+            "" => self.words.get(index + 1).map(String::as_str),
+            rest => rest.strip_prefix('='),
+        })
+    }
+
+    /// Returns the state directory of the master or foreman that the service runs.
+    pub(crate) fn state_dir(&self) -> Result<PathBuf, CommandError> {
+        if let Some(dir) = self.option("--state-dir") {
+            return Ok(self.directory.join(dir));
+        }
+        let state = match self.environment.get("MUSTER_STATE").filter(|dir| !dir.is_empty()) {
+            Some(dir) => self.directory.join(dir),
+            None => dirs::state()?,
+        };
+        let (kind, name) = match self.words.first().map(String::as_str) {
+            Some("master") => ("masters", "--project"),
+            Some(_) | None => ("foremen", "--site"),
+        };
+        Ok(state.join(kind).join(self.option(name).unwrap_or_default()))
     }
 
     /// Returns the `muster` arguments that start the service. They include the services directory,

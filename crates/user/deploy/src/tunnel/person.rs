@@ -28,6 +28,7 @@ use super::known_daemons::Source;
 use super::mux::{OpenRequests, Opener, Pipes, splice};
 use super::resolver::Resolver;
 use super::state::TunnelState;
+use crate::remote_site::ssh::Prompts;
 use crate::remote_site::{SiteError, install};
 use crate::services::Manager;
 use crate::services::definition::ServiceDefinition;
@@ -102,7 +103,7 @@ pub fn open_for_command(keys: &Path) -> Result<(), CommandError> {
         return Ok(());
     }
     let service = define_service(keys, host)?;
-    let can_prompt = super::can_prompt();
+    let can_prompt = Prompts::if_possible() == Prompts::Allowed;
     let state = TunnelState::of(&service);
     let is_rejected = keys.join(REJECTED_FILE).exists();
     // Log in here if the user can type a password and was not rejected before, or if an open shared
