@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::mpsc;
 use std::thread;
 
-use muster_proto::wire::{CloseCode, Frame, Hello, VERSIONS};
+use muster_proto::wire::{CloseCode, Frame, Hello, WIRE_VERSION};
 use muster_proto::{Peer, Role};
 use muster_transport::endpoint::{CloseReason, Link, LinkKind, dial, listen};
 use muster_transport::frames::FrameReader;
@@ -17,8 +17,8 @@ use crate::daemon::Daemon;
 use crate::fixture::Fixture;
 use crate::wait::{SOON, until_true};
 
-const OLDER: u16 = VERSIONS.1 - 1;
-const NEWER: u16 = VERSIONS.1 + 1;
+const OLDER: u16 = WIRE_VERSION - 1;
+const NEWER: u16 = WIRE_VERSION + 1;
 /// The release that the other peer names. No view may interpret this text.
 const RELEASE: &str = "9.<b>{}\"";
 
@@ -136,7 +136,7 @@ fn status_names_a_master_that_the_catalog_has_refused() {
 
 fn assert_names_both_releases(text: &str, version: u16) {
     let other = format!("{RELEASE} (wire version {version})");
-    let own = format!("{} (wire version {})", env!("CARGO_PKG_VERSION"), VERSIONS.1);
+    let own = format!("{} (wire version {})", env!("CARGO_PKG_VERSION"), WIRE_VERSION);
     assert!(text.contains(&other) && text.contains(&own) && text.contains("upgrade"), "{text}");
 }
 

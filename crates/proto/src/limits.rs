@@ -267,8 +267,8 @@ pub const SESSIONS_MAX: usize = 4_096;
 /// Memory limit for the failed tasks that a master keeps, with their inputs, so that they can be
 /// retried.
 pub const FAILED_BYTES_MAX: u64 = 1 << 30;
-/// The number of failed tasks that a master keeps even beyond `FAILED_BYTES_MAX`. Journals of
-/// earlier releases rely on this minimum.
+/// The number of failed tasks that a master keeps even beyond `FAILED_BYTES_MAX`. The replay of
+/// a journal depends on this number, so it must not be lowered.
 pub const FAILED_TASKS_MIN: usize = 100_000;
 /// How long a task's idempotency key stays valid after the outcome was delivered, unless the client
 /// releases the key. If the submitter is still connected when this period ends, the period starts

@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 pub use files::{DropReason, DroppedFile, OutputModes, Packing, ReturnedFile};
 pub use lower_limit::{LowerLimit, ProcessLimit};
 
-use self::output_list::ListLayout;
 use crate::digest::Digest;
 use crate::ids::{AttemptNo, TaskId};
 use crate::limits::NAME_BYTES_MAX;
@@ -78,9 +77,6 @@ pub struct RunResult {
     /// The worker's resource limits that are lower than the user's. Set only for a task that runs
     /// in place.
     pub lower_limits: ThinVec<LowerLimit>,
-    /// How the file list was laid out on the wire, so that a decoded result encodes to the same
-    /// bytes again. New results use the default.
-    pub list_layout: ListLayout,
     /// The state left for the next attempt, if the task has checkpoints and was interrupted.
     pub interruption: Option<Box<Interruption>>,
     /// The worker's site, if the worker's foreman is a child of another foreman.
@@ -118,7 +114,7 @@ pub struct Interruption {
 tagged_fields!(RunResult {
     fixed: [
         result, worker, measured, stdout, stderr,
-        outputs + [dropped_files, lower_limits, list_layout] via output_list
+        outputs + [dropped_files, lower_limits] via output_list
     ],
     required: [interruption],
     ignorable: [
@@ -139,7 +135,6 @@ impl RunResult {
             outputs: Vec::new(),
             dropped_files: ThinVec::new(),
             lower_limits: ThinVec::new(),
-            list_layout: ListLayout::default(),
             interruption: None,
             site: None,
             basis: Basis::default(),

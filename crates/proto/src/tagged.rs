@@ -55,7 +55,7 @@ macro_rules! tagged_fields {
                         // `[..][0]` picks the name after `as` if given, else the field name.
                         $(map.serialize_entry([$($fixed_name,)? stringify!($fixed)][0], $fixed)?;)*
                         $(if !is_default($required) {
-                            map.serialize_entry(stringify!($required), $required)?;
+                            map.serialize_entry([$($required_name,)? stringify!($required)][0], $required)?;
                         })*
                         $(if !is_default($ignorable) {
                             map.serialize_entry(stringify!($ignorable), $ignorable)?;

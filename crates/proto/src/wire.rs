@@ -94,9 +94,8 @@ pub use workers::{WorkerInfo, WorkerKey, WorkerPage, WorkerTask};
 
 use crate::peer::Role;
 
-/// The oldest and newest protocol versions that this release supports. They are equal, because a
-/// release speaks one version and refuses all other peers.
-pub const VERSIONS: (u16, u16) = (14, 14);
+/// The wire version of this release. Peers of any other version are refused.
+pub const WIRE_VERSION: u16 = 14;
 
 /// The reason why a link is closed. The numbers are part of the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

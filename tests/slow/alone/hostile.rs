@@ -10,7 +10,7 @@ use std::time::Duration;
 use muster_proto::task::{
     Argv, Command, OutputFile, OutputNeed, Policy, ReturnWhen, TaskBody, Template,
 };
-use muster_proto::wire::{CloseCode, Frame, Hello, Status, Submit, VERSIONS, Watch};
+use muster_proto::wire::{CloseCode, Frame, Hello, Status, Submit, WIRE_VERSION, Watch};
 use muster_proto::{Peer, RelPath, Resources, Role, TaskId};
 use muster_transport::endpoint::{CloseReason, Link, LinkKind, dial};
 use muster_transport::identity::{Authority, Credentials, SERVER_NAME};
@@ -280,7 +280,7 @@ fn encoded(frame: impl Into<Frame>) -> Vec<u8> {
 }
 
 fn hello() -> Vec<u8> {
-    encoded(Hello { oldest: VERSIONS.0, newest: VERSIONS.1, release: "hostile".to_owned() })
+    encoded(Hello { oldest: WIRE_VERSION, newest: WIRE_VERSION, release: "hostile".to_owned() })
 }
 
 fn watch() -> Watch {

@@ -93,17 +93,10 @@ impl UndeliveredOutcomes {
 
 impl UndeliveredOutcome {
     /// Encodes an outcome if it has a `RunResult`. The outputs are split off and stay decoded.
-    ///
-    /// A result from an older worker may list its files in another layout (a non-default
-    /// `list_layout`). Its outputs cannot be split off, so it is not encoded.
     fn encode(mut outcome: Outcome) -> UndeliveredOutcome {
         let outputs = match &mut outcome.kind {
-            OutcomeKind::Ran { ran: run_result, .. }
-                if run_result.list_layout == Default::default() =>
-            {
-                take(&mut Arc::make_mut(run_result).outputs)
-            }
-            OutcomeKind::Ran { .. } | OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => {
+            OutcomeKind::Ran { ran, .. } => take(&mut Arc::make_mut(ran).outputs),
+            OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => {
                 return UndeliveredOutcome::Decoded(outcome);
             }
         };

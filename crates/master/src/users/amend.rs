@@ -135,8 +135,7 @@ fn amended_body(
     new_body: TaskBody,
 ) -> TaskBody {
     let returned_names = returned_inputs(template, old_body, outputs, &new_body.inputs);
-    // Keep inputs that came from other tasks. Journals from wire version 8 store them among the
-    // ordinary inputs.
+    // Keep inputs that came from other tasks. A migrated task may list them as ordinary inputs.
     let is_from_predecessor = |name: &RelPath| {
         new_body.dependencies.iter().any(|dependency| dependency.input_name() == Some(name))
     };

@@ -333,7 +333,7 @@ async fn measure(link: &Link, credentials: &Credentials, steps: &mut Steps) {
             Ok(streams) => streams,
             Err(error) => return steps.add("version", false, error.to_string()),
         };
-    steps.add("version", true, format!("both speak version {}", muster_proto::wire::VERSIONS.1));
+    steps.add("version", true, format!("both speak version {}", muster_proto::wire::WIRE_VERSION));
     if link.peer().role == Role::Catalog {
         return;
     }

@@ -231,7 +231,6 @@ pub(super) mod tests {
             killed_processes: muster_proto::task::ThinVec::new(),
             dropped_files: muster_proto::task::ThinVec::new(),
             lower_limits: muster_proto::task::ThinVec::new(),
-            list_layout: muster_proto::outcome::output_list::ListLayout::default(),
         };
         OutcomeKind::Ran { attempt_no, ran: ran.into() }
     }

@@ -6,8 +6,7 @@
 //! - Dropped files were deleted with the sandbox instead of being returned.
 //! - Limits are process limits (`ulimit`) that were lower on the worker than in the user's shell.
 //!
-//! `RunResult` keeps each kind in a separate list. [`ListLayout`] stores the original order, so
-//! that a decoded list encodes to the same bytes again.
+//! `RunResult` keeps each kind in a separate list. They are encoded in the order above.
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -58,31 +57,12 @@ pub enum EntryKind {
     Direct(FileAttributes, u64),
 }
 
-/// Remembers where the dropped files and limits were in a decoded list, so that the list can be
-/// re-encoded exactly. The layout holds the indexes of the dropped files, followed by the indexes
-/// of the limits. For example, the list `[limit, returned, dropped]` has the layout `[2, 0]`.
-///
-/// An empty layout means the default order: returned files, dropped files, limits, with zeros in
-/// all unused fields. Workers write that order, but a stored result may have another.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ListLayout(ThinVec<EntrySlot>);
-
-/// Where a dropped file or a limit was in the encoded list. `digest` and `executable` mean nothing
-/// for such an entry, and are kept only so that it encodes to the same bytes again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct EntrySlot {
-    index: usize,
-    digest: Digest,
-    executable: bool,
-}
-
 /// A view that serialises the three separate lists as one.
 #[derive(Debug)]
 pub struct JoinedList<'a> {
     files: &'a [ReturnedFile],
     dropped: &'a [DroppedFile],
     limits: &'a [LowerLimit],
-    layout: &'a ListLayout,
 }
 
 /// The parts of a decoded list.
@@ -91,7 +71,6 @@ pub struct SplitList {
     pub outputs: Vec<ReturnedFile>,
     pub dropped_files: ThinVec<DroppedFile>,
     pub lower_limits: ThinVec<LowerLimit>,
-    pub list_layout: ListLayout,
 }
 
 /// Combines the separate lists for encoding.
@@ -100,9 +79,8 @@ pub fn join<'a>(
     files: &'a [ReturnedFile],
     dropped: &'a [DroppedFile],
     limits: &'a [LowerLimit],
-    layout: &'a ListLayout,
 ) -> JoinedList<'a> {
-    JoinedList { files, dropped, limits, layout }
+    JoinedList { files, dropped, limits }
 }
 
 /// Splits decoded entries into returned files, dropped files and limits.
@@ -112,38 +90,27 @@ pub fn split(entries: Vec<OutputEntry>) -> SplitList {
         return SplitList::default();
     }
     let mut list = SplitList::default();
-    let mut slots = ThinVec::new();
-    let mut limit_slots = Vec::new();
-    let files = entries.into_iter().enumerate().filter_map(|(index, entry)| {
-        let FileRef { digest, bytes } = entry.file;
-        let executable = entry.executable;
-        let slot = EntrySlot { index, digest, executable };
+    let files = entries.into_iter().filter_map(|entry| {
+        let bytes = entry.file.bytes;
         match entry.into_item() {
             ListItem::Returned(file) => return Some(file),
             ListItem::Dropped(name, reason) => {
                 list.dropped_files.push(DroppedFile { name, bytes, reason });
-                slots.push(slot);
             }
-            ListItem::Limit(kind) => {
-                list.lower_limits.push(LowerLimit { kind, value: bytes });
-                limit_slots.push(slot);
-            }
+            ListItem::Limit(kind) => list.lower_limits.push(LowerLimit { kind, value: bytes }),
         }
         None
     });
     list.outputs = files.collect();
-    slots.extend(limit_slots);
-    // Store the layout only if it differs from the default.
-    let default_slots = (list.outputs.len()..).map(EntrySlot::default_at);
-    if !slots.iter().copied().eq(default_slots.take(slots.len())) {
-        list.list_layout = ListLayout(slots);
-    }
     list
 }
 
-impl<'a> JoinedList<'a> {
-    /// Returns the entries in their order.
-    fn entries(&self) -> Vec<OutputEntry<&'a str>> {
+impl Serialize for JoinedList<'_> {
+    #[inline]
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if self.dropped.is_empty() && self.limits.is_empty() {
+            return self.files.serialize(serializer);
+        }
         let dropped = self.dropped.iter().map(|file| {
             let kind = match file.reason {
                 DropReason::Unnamed => EntryKind::Unnamed,
@@ -154,42 +121,11 @@ impl<'a> JoinedList<'a> {
         let limits = self.limits.iter();
         let limits =
             limits.map(|limit| (limit_name(&limit.kind), limit.value, EntryKind::LowerLimit));
-        let mut others = Vec::new();
-        for (offset, (name, bytes, kind)) in dropped.chain(limits).enumerate() {
-            let default_slot = EntrySlot::default_at(self.files.len() + offset);
-            let EntrySlot { index, digest, executable } =
-                *self.layout.0.get(offset).unwrap_or(&default_slot);
-            let file = FileRef { digest, bytes };
-            others.push((index, OutputEntry { name, file, executable, kind }));
-        }
-        others.sort_by_key(|(index, _)| *index);
-        let mut entries = Vec::with_capacity(self.files.len() + others.len());
-        let mut files = self.files.iter().map(OutputEntry::from);
-        // Put dropped files and limits at their indexes, and fill the gaps with returned files.
-        for (index, entry) in others {
-            entries.extend(files.by_ref().take(index.saturating_sub(entries.len())));
-            entries.push(entry);
-        }
-        entries.extend(files);
-        entries
-    }
-}
-
-impl Serialize for JoinedList<'_> {
-    #[inline]
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if self.dropped.is_empty() && self.limits.is_empty() {
-            self.files.serialize(serializer)
-        } else {
-            self.entries().serialize(serializer)
-        }
-    }
-}
-
-impl EntrySlot {
-    /// Returns the slot that the default order has at `index`.
-    fn default_at(index: usize) -> Self {
-        Self { index, digest: Digest([0; 32]), executable: false }
+        let others = dropped.chain(limits).map(|(name, bytes, kind)| {
+            let file = FileRef { digest: Digest([0; 32]), bytes };
+            OutputEntry { name, file, executable: false, kind }
+        });
+        serializer.collect_seq(self.files.iter().map(OutputEntry::from).chain(others))
     }
 }
 

@@ -404,7 +404,6 @@ impl Draw {
             outputs: list.outputs,
             dropped_files: list.dropped_files,
             lower_limits: list.lower_limits,
-            list_layout: list.list_layout,
             interruption: self.optional(|draw| {
                 Box::new(Interruption { checkpoint: draw.optional(Self::checkpoint) })
             }),

@@ -14,7 +14,7 @@ use muster_proto::wire::bulk::{
     ABSENT, BulkRequest, Groups, PROOF_GROUPS_MAX, REQUEST_BYTES_MAX, SitePeer, decode_source_url,
     encode_proof, encode_source_url,
 };
-use muster_proto::wire::{CloseCode, Frame, FrameKind, HEADER_BYTES, Header, VERSIONS};
+use muster_proto::wire::{CloseCode, Frame, FrameKind, HEADER_BYTES, Header, WIRE_VERSION};
 use muster_proto::{SourceUrl, tagged};
 use muster_testkit::golden::read_hex;
 
@@ -189,7 +189,7 @@ fn proof_messages_keep_their_encoding() {
 
 #[test]
 fn wire_constants_keep_their_values() {
-    assert_eq!(VERSIONS, (14, 14));
+    assert_eq!(WIRE_VERSION, 14);
     assert_eq!((ABSENT, REQUEST_BYTES_MAX), (u64::MAX, 32_784));
     let codes = [
         (CloseCode::Done, 0),

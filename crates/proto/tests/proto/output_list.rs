@@ -1,10 +1,10 @@
 //! Tests how `RunResult` is encoded. It has three lists: returned files, files that were dropped
 //! with the sandbox, and `ulimit` values that were lower on the worker than for the user. On the
-//! wire, they form a single list of `OutputEntry` values, as in earlier releases.
+//! wire, they form a single list of `OutputEntry` values.
 //!
 //! `Draw` generates random values from a seed.
 
-use muster_proto::outcome::output_list::{EntryKind, ListLayout, OutputEntry, join, split};
+use muster_proto::outcome::output_list::{EntryKind, OutputEntry, join, split};
 use muster_proto::outcome::{
     DropReason, DroppedFile, LowerLimit, ProcessLimit, ReturnedFile, RunResult,
 };
@@ -19,16 +19,12 @@ proptest! {
 
     #[test]
     fn a_result_is_decoded_as_it_was_encoded(seed: u64) {
-        let mut ran = RunResult::clone(&Draw::new(seed).run_result());
-        prop_assert_eq!(tagged::read(&bytes_of(&ran)), Ok(ran.clone()));
-        // `list_layout` remembers how the entries were arranged on the wire. Also check its
-        // default, which current workers always use.
-        ran.list_layout = ListLayout::default();
+        let ran = RunResult::clone(&Draw::new(seed).run_result());
         prop_assert_eq!(tagged::read(&bytes_of(&ran)), Ok(ran));
     }
 
     #[test]
-    fn an_earlier_result_keeps_its_entries_and_its_bytes(seed: u64) {
+    fn entries_are_decoded_in_any_order(seed: u64) {
         let entries = Draw::new(seed).output_entries();
         let empty = RunResult::without_run("node7".to_owned(), Ok(()));
         let mut old = bytes_of(&empty);
@@ -37,9 +33,8 @@ proptest! {
         old.truncate(old.len() - 2);
         old.extend(bytes_of(&(&entries, 0u8)));
 
-        let ran: RunResult = tagged::read(&old).expect("an earlier result decodes");
+        let ran: RunResult = tagged::read(&old).expect("the result decodes");
 
-        prop_assert_eq!(bytes_of(&ran), old);
         let mut files = ran.outputs.iter();
         let mut dropped = ran.dropped_files.iter();
         let mut limits = ran.lower_limits.iter();
@@ -60,7 +55,7 @@ proptest! {
 }
 
 #[test]
-fn limits_are_listed_under_the_names_that_earlier_releases_show() {
+fn limits_keep_their_stored_names() {
     let names = [
         (ProcessLimit::CpuSeconds, "seconds of CPU time"),
         (ProcessLimit::FileBytes, "bytes of a file"),
@@ -81,7 +76,7 @@ fn limits_are_listed_under_the_names_that_earlier_releases_show() {
             executable: false,
             kind: EntryKind::LowerLimit,
         };
-        let bytes = bytes_of(&join(&[], &[], &limits, &ListLayout::default()));
+        let bytes = bytes_of(&join(&[], &[], &limits));
         assert_eq!(bytes, bytes_of(&vec![&entry]));
         assert_eq!(split(vec![entry]).lower_limits[..], limits);
     }
@@ -102,7 +97,6 @@ fn declared_output_accepts_only_location_entry_kinds() {
 #[test]
 fn a_returned_file_takes_no_more_memory_than_its_entry() {
     assert!(size_of::<ReturnedFile>() <= size_of::<OutputEntry>());
-    assert_eq!(size_of::<ListLayout>(), size_of::<usize>());
 }
 
 fn drop_reason(kind: EntryKind) -> Option<DropReason> {

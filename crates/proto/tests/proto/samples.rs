@@ -383,7 +383,6 @@ fn in_place_result(failure: Failure) -> Arc<RunResult> {
         outputs: list.outputs,
         dropped_files: list.dropped_files,
         lower_limits: list.lower_limits,
-        list_layout: list.list_layout,
         ..RunResult::clone(&base)
     })
 }
@@ -540,7 +539,6 @@ pub fn run_result(result: Result<(), Failure>) -> Arc<RunResult> {
         stored_at: Default::default(),
         dropped_files: muster_proto::task::ThinVec::new(),
         lower_limits: muster_proto::task::ThinVec::new(),
-        list_layout: muster_proto::outcome::output_list::ListLayout::default(),
     })
 }
 

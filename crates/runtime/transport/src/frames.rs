@@ -9,7 +9,7 @@ use std::time::Duration;
 use muster_proto::Role;
 use muster_proto::reason::ReleaseMismatch;
 use muster_proto::wire::{
-    self, CloseCode, Frame, FrameKind, HEADER_BYTES, Header, Hello, VERSIONS, WireError,
+    self, CloseCode, Frame, FrameKind, HEADER_BYTES, Header, Hello, WIRE_VERSION, WireError,
 };
 use quinn::{ReadError, RecvStream, SendStream};
 use tokio::time::timeout;
@@ -170,7 +170,7 @@ async fn try_exchange(
         return Err(link.closed().await.into());
     }
     match frames.next(link.peer().role).await {
-        Ok(Frame::Hello(peer_hello)) if peer_hello.newest != VERSIONS.1 => {
+        Ok(Frame::Hello(peer_hello)) if peer_hello.newest != WIRE_VERSION => {
             let mismatch = record_refusal(link, side, peer_hello, credentials);
             // Give the peer time to read our `Hello` and detect the mismatch itself.
             timeout(CLOSE_TIMEOUT, link.closed()).await.ok();
@@ -214,7 +214,7 @@ fn record_refusal(
         wire_version: hello.newest,
         own_peer: credentials.peer().clone(),
         own_release: env!("CARGO_PKG_VERSION").to_owned(),
-        own_wire_version: VERSIONS.1,
+        own_wire_version: WIRE_VERSION,
     };
     if credentials.refusals().record(&mismatch) && !mismatch.own_peer.role.is_person() {
         tracing::warn!("{mismatch}");
@@ -233,8 +233,8 @@ pub(crate) fn encode_trust_frame(trusted: &TrustedKeys) -> Option<Vec<u8>> {
 fn encode_hello() -> Vec<u8> {
     let mut bytes = Vec::new();
     let hello = Hello {
-        oldest: VERSIONS.0,
-        newest: VERSIONS.1,
+        oldest: WIRE_VERSION,
+        newest: WIRE_VERSION,
         release: env!("CARGO_PKG_VERSION").to_owned(),
     };
     Frame::from(hello).encode(&mut bytes);

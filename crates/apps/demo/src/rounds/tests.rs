@@ -67,7 +67,6 @@ fn outcome(result: Result<(), Failure>, stdout: &str, stderr: &str) -> Outcome {
         killed_processes: muster_proto::task::ThinVec::new(),
         dropped_files: muster_proto::task::ThinVec::new(),
         lower_limits: muster_proto::task::ThinVec::new(),
-        list_layout: muster_proto::outcome::output_list::ListLayout::default(),
     };
     Outcome {
         task: TaskId(1),

@@ -1,7 +1,7 @@
 //! The serialized form of a finished attempt. The format must stay compatible, because result logs
 //! outlive the worker that wrote them.
 
-use muster_proto::outcome::output_list::{self as outputs, ListLayout, OutputEntry};
+use muster_proto::outcome::output_list::{self as outputs, OutputEntry};
 use muster_proto::outcome::{CapturedStream, Interruption, OutputModes};
 use muster_proto::{Digest, Span};
 use serde::{Deserialize, Serialize, Serializer};
@@ -90,8 +90,7 @@ impl Serialize for FinishedExecution {
             killed_processes,
             output_modes,
         } = self;
-        let layout = ListLayout::default();
-        let list = outputs::join(outputs, dropped_files, lower_limits, &layout);
+        let list = outputs::join(outputs, dropped_files, lower_limits);
         let leading_fields = (
             execution_id,
             reason,

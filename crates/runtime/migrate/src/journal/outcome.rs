@@ -106,7 +106,6 @@ impl From<RunResult> for Arc<model::RunResult> {
             outputs: list.outputs,
             dropped_files: list.dropped_files,
             lower_limits: list.lower_limits,
-            list_layout: list.list_layout,
             output_modes: model::OutputModes::Unmasked,
             ..model::RunResult::without_run(old.worker, old.result)
         })

@@ -193,10 +193,7 @@ impl PoolDir {
     }
 }
 
-fn read<T: DeserializeOwned>(
-    path: &Path,
-    convert: fn(&mut Value),
-) -> Result<T, FileError> {
+fn read<T: DeserializeOwned>(path: &Path, convert: fn(&mut Value)) -> Result<T, FileError> {
     let value = fs::read(path).and_then(|text| {
         let mut value = serde_json::from_slice(&text)?;
         convert(&mut value);

@@ -11,7 +11,8 @@ use muster_node::driver::JournalBackend;
 use muster_proto::machine::{Gate, Input, Output, Relation, Urgency};
 use muster_proto::task::{Command, Policy, Template};
 use muster_proto::wire::{
-    CloseCode, Frame, Hello, LinkStatus, StatusReply, Submit, SubmitRefusal, Submitted, VERSIONS,
+    CloseCode, Frame, Hello, LinkStatus, StatusReply, Submit, SubmitRefusal, Submitted,
+    WIRE_VERSION,
 };
 use muster_proto::{LinkId, Lsn, Resources, Role};
 use muster_transport::endpoint::{CloseReason, LinkKind};
@@ -244,7 +245,7 @@ async fn incompatible_versions_are_refused() {
     let mut master = world.master();
     // An older peer, a newer peer, and a newer peer that also offers this version.
     for (oldest, newest) in
-        [(1, VERSIONS.1 - 1), (VERSIONS.1 + 1, VERSIONS.1 + 6), (1, VERSIONS.1 + 1)]
+        [(1, WIRE_VERSION - 1), (WIRE_VERSION + 1, WIRE_VERSION + 6), (1, WIRE_VERSION + 1)]
     {
         let link = world.dial(Role::Worker, "w", &master, LinkKind::Control).await;
         let (mut sending, _receiving) = link.open().await.expect("a stream");

@@ -14,7 +14,8 @@ use muster_proto::machine::{
 };
 use muster_proto::numbering::Numbering;
 use muster_proto::wire::{
-    Ack, ExplainReply, Frame, HEADER_BYTES, Header, Hello, QueueInfo, QueueSize, Started, VERSIONS,
+    Ack, ExplainReply, Frame, HEADER_BYTES, Header, Hello, QueueInfo, QueueSize, Started,
+    WIRE_VERSION,
 };
 use muster_proto::{AttemptNo, Digest, Epoch, LinkId, Lsn, MasterId, Peer, Role, TaskId, Time};
 use muster_store::ContentStore;
@@ -205,7 +206,7 @@ impl World {
     ) -> RawConnection {
         let link = self.dial_at(role, name, address, LinkKind::Control).await;
         let (mut sending, receiving) = link.open().await.expect("a stream");
-        let hello = Hello { oldest: VERSIONS.0, newest: VERSIONS.1, release: "raw".into() };
+        let hello = Hello { oldest: WIRE_VERSION, newest: WIRE_VERSION, release: "raw".into() };
         sending.write_all(&encoded(&hello.into())).await.expect("written");
         let mut raw = RawConnection { link, sending, receiving };
         assert!(matches!(raw.next_frame().await, Frame::Hello(_)));

@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 use std::{env, fs, io};
 
 use muster_proto::diagnostic::CommandError;
-use muster_proto::wire::VERSIONS;
+use muster_proto::wire::WIRE_VERSION;
 use serde::Deserialize;
 
 use crate::notice::{Notice, notify};
@@ -24,7 +24,7 @@ use crate::upgrade::build::{Build, digest_of};
 /// Both ends of a session must have the same release identifier. It consists of the version, the
 /// wire version, and the version of the agent's protocol.
 pub static RELEASE: LazyLock<String> =
-    LazyLock::new(|| format!("{}/{}/4", env!("CARGO_PKG_VERSION"), VERSIONS.1));
+    LazyLock::new(|| format!("{}/{}/4", env!("CARGO_PKG_VERSION"), WIRE_VERSION));
 
 /// A status message that the install script prints.
 #[derive(Deserialize, PartialEq, Eq)]
@@ -122,7 +122,7 @@ fn run_script(
         ["sh", "-c", script, name, env::consts::ARCH, &bytes, &RELEASE].map(str::to_owned);
     let mut command = match prompts {
         Prompts::Allowed => ssh.interactive(&command),
-        Prompts::Never => ssh.unattended(None, &command).map_err(ssh_error)?,
+        Prompts::Never => ssh.unattended(&command).map_err(ssh_error)?,
     };
     let mut child = command
         .stdin(Stdio::piped())

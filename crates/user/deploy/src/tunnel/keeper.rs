@@ -195,7 +195,7 @@ impl Keeper<'_> {
         from_remote: ChildStdout,
     ) -> io::Result<()> {
         let mut to_remote = child.stdin.take().expect("the stdin of ssh is piped");
-        if hello.release != install::RELEASE {
+        if hello.release != *install::RELEASE {
             let remedy = match self.args.kind {
                 TunnelKind::Site => format!("`muster site add {}`", self.args.name),
                 TunnelKind::Person => "the next login".to_owned(),
@@ -204,7 +204,7 @@ impl Keeper<'_> {
                 "{} runs release {}, but this host runs release {}; {remedy} installs the same release there",
                 self.args.host,
                 escape_control(&hello.release),
-                install::RELEASE
+                *install::RELEASE
             )));
         }
         let person_keys = self.args.keys.as_ref().filter(|_| self.args.kind == TunnelKind::Person);

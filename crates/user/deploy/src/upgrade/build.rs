@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use muster_proto::wire::VERSIONS;
+use muster_proto::wire::WIRE_VERSION;
 use muster_session::FileError;
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +24,7 @@ impl Build {
         }
         let path = Path::new("/proc/self/exe");
         let digest = digest_of(path).map_err(|source| FileError::new(path, source))?;
-        Ok(CURRENT.get_or_init(|| Build { wire_version: VERSIONS.1, digest }))
+        Ok(CURRENT.get_or_init(|| Build { wire_version: WIRE_VERSION, digest }))
     }
 }
 
