@@ -36,7 +36,11 @@ fn run_steps(
 ) -> Result<(), EarlyEnd> {
     let archive = sources.with_extension("tar");
     steps.run("export", git(&["archive", commit, "--output"]).arg(&archive))?;
-    steps.run("unpack", Command::new("tar").arg("-xf").arg(&archive).current_dir(sources))?;
+    // The revisions share a target directory, so their files must be newer than the last build.
+    steps.run(
+        "unpack",
+        Command::new("tar").args(["--touch", "-xf"]).arg(&archive).current_dir(sources),
+    )?;
     let mut old_build =
         cargo::command(&["build", "--locked", "--package=muster", "--target-dir=../target"]);
     old_build.args(QUICK_BUILD.map(|setting| format!("--config=profile.dev.{setting}")));
