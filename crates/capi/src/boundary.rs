@@ -2,7 +2,7 @@
 //! application's signals on library threads, and check arguments.
 
 use std::panic::{self, AssertUnwindSafe};
-use std::sync::{Mutex, MutexGuard, Once, PoisonError};
+use std::sync::Once;
 use std::{mem, ptr};
 
 use muster_session::queue::{CallError, QueueFailed};
@@ -48,9 +48,4 @@ pub fn present<T>(argument: Option<T>) -> Result<T, CallError> {
 pub fn in_range<T: TryFrom<i64>>(name: &str, value: impl Into<i64>) -> Result<T, CallError> {
     let value = value.into();
     T::try_from(value).map_err(|_| CallError::invalid(format!("{name} cannot be {value}")))
-}
-
-/// Locks a mutex and ignores poisoning, because the data is valid after every statement.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

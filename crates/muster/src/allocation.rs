@@ -7,6 +7,7 @@ use std::process::Command;
 use std::{env, fs};
 
 use muster_host::machine::host_name;
+use muster_host::machine::non_empty_variable;
 use muster_node::host::real_program;
 use muster_pool::systems::SRUN_ON_EACH_NODE;
 
@@ -36,17 +37,17 @@ impl Allocation {
     /// Detects the Slurm, PBS or Grid Engine job in which this process runs, if any.
     pub fn of_this_job() -> Option<Allocation> {
         let read_file_from_env = |name| fs::read_to_string(env::var_os(name)?).ok();
-        if non_empty_env("SLURM_JOB_ID").is_some() {
-            let nodes =
-                non_empty_env("SLURM_JOB_NUM_NODES").or_else(|| non_empty_env("SLURM_NNODES"));
+        if non_empty_variable("SLURM_JOB_ID").is_some() {
+            let nodes = non_empty_variable("SLURM_JOB_NUM_NODES")
+                .or_else(|| non_empty_variable("SLURM_NNODES"));
             let nodes = nodes.and_then(|count| count.parse().ok()).unwrap_or(1);
             Some(Allocation::Slurm { nodes })
-        } else if non_empty_env("PBS_JOBID").is_some() {
+        } else if non_empty_variable("PBS_JOBID").is_some() {
             let hosts = read_hosts(&read_file_from_env("PBS_NODEFILE").unwrap_or_default());
             Some(Allocation::Pbs { nodes: hosts.len() })
         } else {
-            non_empty_env("JOB_ID")
-                .and(non_empty_env("NSLOTS").or_else(|| non_empty_env("PE_HOSTFILE")))?;
+            non_empty_variable("JOB_ID")
+                .and(non_empty_variable("NSLOTS").or_else(|| non_empty_variable("PE_HOSTFILE")))?;
             let hosts = read_hosts(&read_file_from_env("PE_HOSTFILE").unwrap_or_default());
             Some(Allocation::GridEngine { hosts })
         }
@@ -62,17 +63,17 @@ impl Allocation {
     /// Returns whether the job has a node other than this host. This can be true for a one-node
     /// job, because `salloc` starts its shell on a login node.
     pub fn has_other_hosts(&self) -> bool {
-        let is_on_login_node =
-            matches!(self, Allocation::Slurm { .. }) && non_empty_env("SLURMD_NODENAME").is_none();
+        let is_on_login_node = matches!(self, Allocation::Slurm { .. })
+            && non_empty_variable("SLURMD_NODENAME").is_none();
         self.nodes() > 1 || is_on_login_node
     }
 
     /// Returns a warning if the command uses only one of the job's nodes. No warning is needed if
     /// `srun` has started the command on several nodes (a multi-node Slurm step).
     pub fn warn_of_idle_nodes(&self) -> Option<String> {
-        let runs_on_every_node = non_empty_env("SLURM_STEP_NUM_NODES")
+        let runs_on_every_node = non_empty_variable("SLURM_STEP_NUM_NODES")
             .is_some_and(|nodes| nodes != "1")
-            && non_empty_env("SLURM_STEP_ID").is_some_and(|step| step.parse::<i32>().is_ok());
+            && non_empty_variable("SLURM_STEP_ID").is_some_and(|step| step.parse::<i32>().is_ok());
         (self.nodes() > 1 && !runs_on_every_node).then(|| {
             format!(
                 "this batch job has {} nodes, and tasks run only on {}; add --all-nodes to use all",
@@ -130,8 +131,4 @@ fn read_hosts(text: &str) -> Vec<HostSlots> {
         }
     }
     hosts
-}
-
-fn non_empty_env(name: &str) -> Option<String> {
-    env::var(name).ok().filter(|value| !value.is_empty())
 }

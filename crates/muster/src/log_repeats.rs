@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use muster_host::clock::Clock;
 use muster_host::runtime::log_queue::LogWriter;
+use muster_proto::sync::Locked as _;
 use muster_proto::{Span, Time};
 use tracing_subscriber::fmt::MakeWriter;
 
@@ -36,10 +37,6 @@ impl RepeatFilter {
     pub fn new() -> RepeatFilter {
         RepeatFilter { clock: Clock::start(), lines: Mutex::default() }
     }
-
-    fn lines(&self) -> MutexGuard<'_, RecentLines> {
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl<'a> MakeWriter<'a> for RepeatFilter {
@@ -54,7 +51,7 @@ impl Write for LineWriter<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let now = self.0.clock.now();
         let text = String::from_utf8_lossy(line);
-        if let Some(text) = self.0.lines().filter(now, &text) {
+        if let Some(text) = self.0.lines.locked().filter(now, &text) {
             LogWriter.write_all(text.as_bytes())?;
         }
         Ok(line.len())

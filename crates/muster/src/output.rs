@@ -32,7 +32,7 @@ pub use kept_tasks::{report_kept, report_nothing_to_run};
 pub use muster_deploy::waiting::{Waiting, wait_for};
 pub use muster_proto::text::shell::quote_line as shell_quote;
 pub use on_done::run_on_done;
-pub use print::{print, print_error, stdout_error};
+pub use print::{print, print_error};
 pub use progress::ProgressPrinter;
 pub use report_page::write_page;
 pub use run_notes::{hint_at_expanded_input, print_note, print_warnings};

@@ -14,6 +14,7 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::outcome::Outcome;
 use muster_proto::task_set::TaskSet;
 use muster_session::Client;
+use muster_session::FileError;
 use muster_session::places::ResultPlaces;
 use muster_session::receive::obstacles::{find_failure_limits, watch_blocked, watch_problems};
 use muster_session::receive::overlaps::report_overlaps;
@@ -138,7 +139,7 @@ impl<'a> Waiter<'a> {
             () = interrupt.received() => Ok(ExitCode::Interrupted),
             never = watch_problems(client, &|| true, print_note) => match never {},
         };
-        self.printer.streams.print_remaining().map_err(crate::output::stdout_error)?;
+        self.printer.streams.print_remaining().map_err(FileError::of_stdout)?;
         self.printer.summarize(&self.run.report(), self.is_quiet);
         let tally = &self.printer.tally;
         if !self.args.json

@@ -15,6 +15,7 @@ use muster_report::csv;
 use muster_report::escape::escape_control;
 use muster_report::live::tables::place_of;
 use muster_report::outcome::describe_failure;
+use muster_session::FileError;
 use muster_session::connect::status_json;
 use muster_session::connect::task_places::TaskPlaces;
 use muster_session::{Client, to_ranges};
@@ -23,7 +24,7 @@ use muster_study::running_runs::running_runs;
 use serde_json::json;
 
 use crate::args::{BadSelector, MasterAddressArgs, TaskSelector, check_last_submit, read_study};
-use crate::output::{shell_quote, stdout_error};
+use crate::output::shell_quote;
 
 /// Output format for a task list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -282,7 +283,7 @@ pub fn print_tasks(
     let mut out = io::BufWriter::new(io::stdout().lock());
     let mut write = |text: String| match out.write_all(text.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(CommandError::from(stdout_error(error)))
+            Err(CommandError::from(FileError::of_stdout(error)))
         }
         Ok(()) | Err(_) => Ok(()),
     };
@@ -310,7 +311,9 @@ pub fn print_tasks(
         filter.for_each_at(client, &fetch_task_locations(client).await?, print).await
     })?;
     match out.flush() {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(stdout_error(error).into()),
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(FileError::of_stdout(error).into())
+        }
         Ok(()) | Err(_) => Ok(ExitCode::Success),
     }
 }

@@ -9,8 +9,12 @@
 //! escaped in the same way, because Muster reserves it as the placeholder [`SLOT_MARK`].
 
 use std::borrow::Cow;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::PathBuf;
 
 use crate::task::SLOT_MARK;
+use crate::text::escape::escape_control;
 
 /// Encodes `bytes` as text.
 pub fn encode(bytes: &[u8]) -> Cow<'_, str> {
@@ -57,6 +61,21 @@ pub fn decode(text: &str) -> Cow<'_, [u8]> {
         }
     }
     Cow::Owned(bytes)
+}
+
+/// Encodes a path, an argument or the value of a variable.
+pub fn text_of(text: impl AsRef<OsStr>) -> String {
+    encode(text.as_ref().as_encoded_bytes()).into_owned()
+}
+
+/// Reverses [`text_of`].
+pub fn local_path(text: &str) -> PathBuf {
+    OsString::from_vec(decode(text).into_owned()).into()
+}
+
+/// Returns `text` for a terminal: like [`display`], but with control characters escaped.
+pub fn printable(text: &str) -> String {
+    escape_control(&display(text))
 }
 
 /// Returns `text` for display, with invalid bytes replaced by U+FFFD. The result may contain

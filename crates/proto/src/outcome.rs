@@ -155,6 +155,11 @@ impl RunResult {
         self.interruption.as_ref()?.checkpoint.as_ref()
     }
 
+    /// Returns the run time saved in the checkpoint, or zero if there is none.
+    pub fn saved_time(&self) -> Span {
+        self.checkpoint().map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
+    }
+
     /// Returns whether two attempts may have run in the user's directory at once. Such a result
     /// must reach the master even if the attempt is cancelled.
     pub fn has_overlapped(&self) -> bool {

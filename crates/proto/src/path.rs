@@ -160,6 +160,11 @@ impl<'de> Deserialize<'de> for RelPath {
     }
 }
 
+/// Splits a name into its directory, which may be empty, and its last component.
+pub fn split_name(name: &str) -> (&str, &str) {
+    name.rsplit_once('/').unwrap_or(("", name))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

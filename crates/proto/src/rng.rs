@@ -50,6 +50,11 @@ impl Rng {
     }
 }
 
+/// Maps a random integer to a number in `0.0..1.0`. It keeps the 53 bits that an `f64` holds.
+pub fn to_unit_interval(random: u64) -> f64 {
+    (random >> 11) as f64 / (1_u64 << 53) as f64
+}
+
 /// Mixes the bits of `x`; a bijection.
 pub fn mix(x: u64) -> u64 {
     let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

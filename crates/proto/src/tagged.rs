@@ -246,7 +246,7 @@ impl<'de> FieldRef<'de> {
     }
 }
 
-#[doc(hidden)]
+/// Returns whether `value` need not be stored.
 #[inline]
 pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()

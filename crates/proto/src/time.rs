@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::ops::{Add, AddAssign, Sub};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -55,6 +56,11 @@ impl Span {
 
     pub const fn millis(n: u64) -> Span {
         Span(n.saturating_mul(1_000))
+    }
+
+    /// Converts a duration, and saturates on overflow.
+    pub fn of(duration: Duration) -> Span {
+        Span(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX))
     }
 
     /// Returns fractional seconds, for display.

@@ -9,13 +9,14 @@
 
 use std::path::PathBuf;
 use std::sync::mpsc::RecvTimeoutError;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use muster_embedded::local_sites::StopMode;
 use muster_embedded::queue::{LocalWorkers, MasterSettings, OwningQueue};
 use muster_plan::library::NewTask;
 use muster_proto::TaskId;
+use muster_proto::sync::Locked as _;
 use muster_proto::wire::{LogPosition, OutputSource};
 use muster_session::connect::status_json;
 use muster_session::program;
@@ -281,7 +282,7 @@ impl Core {
         let reply = Mutex::new(self.0.send(request).map_err(to_python)?);
         loop {
             let received = py.detach(|| {
-                let reply = reply.lock().unwrap_or_else(PoisonError::into_inner);
+                let reply = reply.locked();
                 reply.recv_timeout(SIGNAL_INTERVAL)
             });
             match received {

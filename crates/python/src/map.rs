@@ -13,9 +13,10 @@ use muster_plan::syntax::Syntax;
 use muster_plan::task_options::TaskHosts;
 use muster_proto::TaskId;
 use muster_proto::earlier_work::Resumed;
+use muster_proto::os_text::local_path;
+use muster_proto::os_text::text_of;
 use muster_session::queue::{BegunRun, EndedTask, QueueRequest, RunRequest};
 use muster_session::receive::notes::{RunNotes, TaskFacts, UnmatchedPatterns};
-use muster_study::paths::{local_path, text_of};
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use muster_proto::outcome::{Failure, Interruption, ReturnedFile, RunResult};
+use muster_proto::rng::to_unit_interval;
 use muster_proto::task::{
     Argv, Checkpoint, Command, FileRef, InputFile, InputKind, InvalidArgv, OutputLocation, Template,
 };
@@ -301,10 +302,4 @@ impl RandomTasks {
         let task_seed = mix(attempt.key.task.0 ^ self.salt ^ mix(attempt_no));
         mix(attempt.key.master.0 ^ task_seed)
     }
-}
-
-/// Maps a random integer to a number in `0.0..1.0`.
-fn to_unit_interval(random: u64) -> f64 {
-    // Keep the top 53 bits, which is the precision of an `f64`.
-    (random >> 11) as f64 / (1_u64 << 53) as f64
 }

@@ -4,7 +4,6 @@ use std::io::{self, Write};
 
 use muster_node::runtime::SystemError;
 use muster_proto::os_text;
-use muster_report::escape::escape_control;
 
 /// Writes to standard output. Ignores a broken pipe, for example when the output is piped to
 /// `head`.
@@ -17,6 +16,6 @@ pub fn print(text: &str) -> Result<(), SystemError> {
 
 pub fn print_warnings(warnings: impl IntoIterator<Item = String>) {
     for warning in warnings {
-        eprintln!(" warning: {}", escape_control(&os_text::display(&warning)));
+        eprintln!(" warning: {}", os_text::printable(&warning));
     }
 }

@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use muster_plan::arguments::{decode_text, plain_text, read_measurements};
+use muster_proto::sync::Locked as _;
 use muster_report::escape::escape_control;
 use muster_sim::scenario::{self, Override, Scenario};
 
@@ -120,7 +121,7 @@ pub(super) fn warn_once(warnings: impl IntoIterator<Item = String>) {
 /// sweep, which reads its scenario once per setting.
 fn is_new(message: &str) -> bool {
     static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    let mut printed = PRINTED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut printed = PRINTED.locked();
     printed.insert(message.to_owned())
 }
 

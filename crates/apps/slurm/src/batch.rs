@@ -19,6 +19,7 @@ use anyhow::{Context as _, Result};
 use muster_host::clock::Clock;
 use muster_node::host::without_slurm_links;
 use muster_node::pools::is_job_variable;
+use muster_proto::os_text::text_of;
 use muster_proto::task::variables::{BATCH_JOB, TIME_LIMIT_FILE};
 use muster_proto::task::{EXIT_CODE_RESTART, GRACE_DEFAULT};
 use muster_proto::{Resources, Span};
@@ -27,7 +28,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
 use crate::allocation::{Allocation, open_output};
-use crate::host::{host_name, now_s, os_string, text_of};
+use crate::host::{host_name, now_s, os_string};
 use crate::job::{Element, SbatchJob};
 use crate::spool::{ControlRequest, Run, SpooledJob};
 use crate::values::TimeLimitSignal;

@@ -1,7 +1,7 @@
 //! Operating system helpers for the emulated Slurm commands: host and user names, local times, and
 //! strings that are not valid UTF-8.
 
-use std::ffi::{CStr, OsStr, OsString};
+use std::ffi::{CStr, OsString};
 use std::os::unix::ffi::OsStringExt;
 
 use anyhow::{Context as _, Result};
@@ -12,11 +12,6 @@ use jiff::{Timestamp, ZonedDateTime};
 use muster_host::clock::wall_ms;
 use muster_node::host::local_now;
 use muster_proto::os_text;
-
-/// Losslessly encodes an OS string as a `String`. [`os_string`] is the inverse.
-pub fn text_of(name: impl AsRef<OsStr>) -> String {
-    os_text::encode(name.as_ref().as_encoded_bytes()).into_owned()
-}
 
 pub fn os_string(text: impl AsRef<str>) -> OsString {
     OsString::from_vec(os_text::decode(text.as_ref()).into_owned())

@@ -6,11 +6,12 @@ use std::env;
 use anyhow::{Result, ensure};
 use muster_plan::task_options::host_list::{ExcludedNames, check_excluded};
 use muster_proto::logs::task_record::BatchLimits;
+use muster_proto::os_text::text_of;
+use muster_proto::tagged::is_default;
 use muster_proto::task::{Argv, BATCH_JOB_BYTES_MAX, Command, InPlace, Policy, Template};
 use muster_proto::{Resources, Span};
 use serde::{Deserialize, Serialize};
 
-use crate::host::text_of;
 use crate::values::TimeLimitSignal;
 use crate::{INTERNAL, batch};
 
@@ -203,8 +204,4 @@ pub fn task_command(element: Option<Element>) -> Result<Argv> {
             .flat_map(|element| [element.position.to_string(), element.index.to_string()]),
     );
     Ok(Argv::new(&arguments)?)
-}
-
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }

@@ -43,6 +43,7 @@ use std::path::Path;
 use anyhow::{Result, bail};
 use clap::Parser;
 use clap::error::{ContextKind, ErrorKind};
+use muster_proto::os_text::text_of;
 
 pub use muster_node::host::SLURM_COMMANDS as NAMES;
 use muster_proto::text::escape::escape_lines;
@@ -62,7 +63,7 @@ pub fn run(mut arguments: Vec<OsString>) -> Option<u8> {
     if !is_internal && !NAMES.contains(&name.as_str()) {
         return None;
     }
-    let arguments: Vec<String> = arguments.iter().map(host::text_of).collect();
+    let arguments: Vec<String> = arguments.iter().map(text_of).collect();
     Some(dispatch(&name, &arguments).unwrap_or_else(|error| report(&name, &error)))
 }
 

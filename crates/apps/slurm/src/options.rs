@@ -7,10 +7,11 @@ use anyhow::{Result, anyhow, ensure};
 use clap::Args;
 use muster_plan::task_options::values::parse_nodes;
 use muster_proto::nodes::NODES_MAX;
+use muster_proto::os_text::text_of;
 use serde::Serialize;
 
 use crate::harmless_options::harmless_options;
-use crate::host::{host_name, text_of, user_id, user_name};
+use crate::host::{host_name, user_id, user_name};
 use crate::job::SbatchJob;
 use crate::size_args::SizeArgs;
 use crate::values::parse_minutes;

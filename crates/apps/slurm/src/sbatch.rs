@@ -17,6 +17,7 @@ use muster_plan::arguments::plain_text;
 use muster_plan::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::os_text;
+use muster_proto::os_text::text_of;
 use muster_proto::task::TaskBody;
 use muster_proto::task_set::TaskRange;
 use muster_proto::wire::KnownState;
@@ -24,7 +25,7 @@ use muster_session::connect::find_master::RECONNECT_TIMEOUT;
 use muster_session::{Client, NewTasks, OutcomeWatch};
 
 use crate::dependencies::Dependencies;
-use crate::host::{now_s, os_string, text_of};
+use crate::host::{now_s, os_string};
 use crate::job::{Element, SbatchJob, task_command};
 use crate::listing::{RETENTION_S, State, list_from};
 use crate::options::JobOptions;

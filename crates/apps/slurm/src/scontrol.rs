@@ -5,6 +5,7 @@ use std::env;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser;
 use muster_plan::task_options::host_list::expand_hosts;
+use muster_proto::os_text::printable;
 use muster_proto::task::{GRACE_DEFAULT, TaskBody};
 use muster_session::connect::status_json::worker_count;
 use muster_session::{Client, NewTasks};
@@ -16,7 +17,7 @@ use crate::listing::{JobWithState, RECENT_S, State};
 use crate::project::with_client;
 use crate::selection::{JobIds, JobSelection};
 use crate::spool::{ControlRequest, Run};
-use crate::table::{print, printable};
+use crate::table::print;
 use crate::values::ARRAY_MAX;
 use crate::{CLUSTER, SLURM_VERSION, json, records};
 

@@ -5,8 +5,7 @@ use std::io::{self, Write};
 
 use anyhow::{Context as _, Result};
 use clap::Args;
-use muster_proto::os_text;
-use muster_proto::text::escape::escape_control;
+use muster_proto::os_text::printable;
 
 /// A column that a format can select, for rows of type `R`.
 pub struct Field<R> {
@@ -170,11 +169,6 @@ impl<R> Column<'_, R> {
     fn value(&self, row: &R) -> String {
         printable(&(self.field.value)(row))
     }
-}
-
-/// Escapes user-supplied text so that it prints on one line.
-pub fn printable(text: &str) -> String {
-    escape_control(&os_text::display(text))
 }
 
 /// Prints to standard output, ignoring a broken pipe. Returns exit code 0.

@@ -11,6 +11,7 @@ use muster_embedded::local_sites::StopMode;
 use muster_embedded::queue::{LocalWorkers, MasterSettings, OwningQueue};
 use muster_host::clock::Clock;
 use muster_plan::task_options::OptionValue;
+use muster_proto::sync::Locked as _;
 use muster_session::connect::status_json;
 use muster_session::program::find_program;
 use muster_session::queue::{CallError, QueueRequest, RemoteMaster, catalog_addresses};
@@ -19,7 +20,7 @@ use super::error::{Error, MUSTER_EMPTY, MUSTER_TIMEOUT, code_of, value_of};
 use super::program::program_dirs;
 use super::result::muster_result;
 use super::task::{TaggedTask, muster_task};
-use crate::boundary::{catch_panic, in_range, lock, present, without_signals};
+use crate::boundary::{catch_panic, in_range, present, without_signals};
 use crate::text::{OwnedText, Text};
 
 /// A queue of tasks.
@@ -125,7 +126,7 @@ pub extern "C" fn muster_add_workers(
 pub extern "C" fn muster_submit(queue: Option<&muster_queue>, task: Option<&muster_task>) -> i64 {
     let number = value_of(|| {
         let queue = check_queue(queue)?;
-        let task = lock(&present(task)?.0).clone();
+        let task = present(task)?.0.locked().clone();
         queue.submit(task)
     });
     number.unwrap_or(0).cast_signed()
@@ -161,7 +162,7 @@ pub extern "C" fn muster_update(
     code_of(|| {
         let queue = check_queue(queue)?;
         let number = in_range("the id", id)?;
-        if !lock(&queue.tasks).pending_tags.contains_key(&number) {
+        if !queue.tasks.locked().pending_tags.contains_key(&number) {
             return Err(CallError::invalid(format!("task {id} is not in this queue")).into());
         }
         let value = value.optional().map_or(OptionValue::Flag(true), OptionValue::Text);
@@ -177,7 +178,7 @@ pub extern "C" fn muster_cancel(queue: Option<&muster_queue>, id: i64) -> c_int 
     code_of(|| {
         let queue = check_queue(queue)?;
         let number = in_range("the id", id)?;
-        if !lock(&queue.tasks).pending_tags.contains_key(&number) {
+        if !queue.tasks.locked().pending_tags.contains_key(&number) {
             return Err(CallError::invalid(format!("task {id} is not in this queue")).into());
         }
         queue.queue.request(|reply| QueueRequest::Cancel(vec![number], reply))?;
@@ -194,7 +195,7 @@ pub extern "C" fn muster_get_stats(
     code_of(|| {
         let queue = check_queue(queue)?;
         let status = queue.queue.request(QueueRequest::Status)?;
-        let tasks = lock(&queue.tasks);
+        let tasks = queue.tasks.locked();
         let children = status.links.iter().filter(|link| link.is_below);
         present(stats)?.write(muster_stats {
             submitted: (tasks.returned + tasks.pending_tags.len() as u64).cast_signed(),
@@ -250,9 +251,9 @@ impl muster_queue {
 
     pub fn submit(&self, TaggedTask { task, tag }: TaggedTask) -> Result<u64, Error> {
         let number = self.queue.state().reserve_number();
-        lock(&self.tasks).pending_tags.insert(number, tag);
+        self.tasks.locked().pending_tags.insert(number, tag);
         task.submit_to(&self.queue, number).inspect_err(|_| {
-            lock(&self.tasks).pending_tags.remove(&number);
+            self.tasks.locked().pending_tags.remove(&number);
         })?;
         Ok(number)
     }
@@ -262,7 +263,7 @@ impl muster_queue {
         let start = clock.now();
         let state = self.queue.state();
         loop {
-            let mut tasks = lock(&self.tasks);
+            let mut tasks = self.tasks.locked();
             if let Some(ended) = state.take_ended(1).pop() {
                 state.accept_taken(&ended);
                 let tag = tasks.pending_tags.remove(&ended.record.number).unwrap_or_default();

@@ -10,10 +10,11 @@ use muster_embedded::work_queue::remote_name;
 use muster_plan::library::InputSource;
 use muster_plan::task_options::OptionValue;
 use muster_proto::os_text;
+use muster_proto::sync::Locked as _;
 use muster_session::queue::CallError;
 
 use super::error::{code_of, value_of};
-use crate::boundary::{lock, present};
+use crate::boundary::present;
 use crate::text::{OwnedText, Text, array};
 
 /// A command with its files and resources. It can be submitted any number of times, to any queue.
@@ -225,5 +226,5 @@ fn change(
     task: Option<&muster_task>,
     change: impl FnOnce(&mut TaggedTask) -> Result<(), CallError>,
 ) -> c_int {
-    code_of(|| Ok(change(&mut lock(&present(task)?.0))?))
+    code_of(|| Ok(change(&mut present(task)?.0.locked())?))
 }

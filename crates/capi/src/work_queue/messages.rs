@@ -7,9 +7,10 @@ use std::io::{self, Write};
 use std::sync::Mutex;
 
 use muster_embedded::work_queue::limitation;
+use muster_proto::sync::Locked as _;
 use muster_session::queue::CallError;
 
-use crate::boundary::{catch_panic, lock};
+use crate::boundary::catch_panic;
 
 /// Runs the body of the function `work_queue_<name>`. On failure, prints the error, sets `errno`
 /// and returns `None`.
@@ -35,7 +36,7 @@ pub fn checked<T>(name: &str, call: impl FnOnce() -> Result<T, CallError>) -> Op
 /// is either the explanation or the key of a [`limitation`].
 pub fn refuse(name: &str, reason: &str) {
     static WARNED_FUNCTIONS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    if lock(&WARNED_FUNCTIONS).insert(name.to_owned()) {
+    if WARNED_FUNCTIONS.locked().insert(name.to_owned()) {
         print(name, &format!("not supported by Muster: {}", limitation(reason).unwrap_or(reason)));
     }
     set_errno(libc::ENOSYS);

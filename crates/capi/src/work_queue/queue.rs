@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use muster_embedded::work_queue::{Manager, SharedManager, Waited, result_name};
 use muster_host::clock::wall_ms;
+use muster_proto::sync::Locked as _;
 use muster_session::queue::CallError;
 
 use super::constants::{work_queue_result_t, work_queue_task_state_t};
 use super::messages::{checked, refuse};
 use super::task_struct::work_queue_task;
-use crate::boundary::{in_range, lock, present, without_signals};
+use crate::boundary::{in_range, present, without_signals};
 use crate::text::{OwnedText, Text};
 
 /// A queue whose master runs in this process. Several threads may use it.
@@ -122,7 +123,7 @@ pub unsafe extern "C" fn work_queue_submit(
             Err(error) => manager.add_refused(&task.spec(), &error),
         };
         task.muster.queue = Arc::downgrade(state);
-        lock(&state.tasks).insert(id, SubmittedTask(pointer));
+        state.tasks.locked().insert(id, SubmittedTask(pointer));
         Ok(taskid)
     });
     id.unwrap_or(0)
@@ -257,7 +258,7 @@ impl work_queue {
                 Err(error) => self.state.manager.lock()?.fail_all(&error),
             }
         };
-        Ok(lock(&self.state.tasks).remove(&report.id).map(|SubmittedTask(mut pointer)| {
+        Ok(self.state.tasks.locked().remove(&report.id).map(|SubmittedTask(mut pointer)| {
             // SAFETY: see `SubmittedTask`.
             let task = unsafe { pointer.as_mut() };
             task.muster.queue = Weak::new();
@@ -288,7 +289,7 @@ impl SharedQueueState {
     pub fn cancel(&self, id: c_int) -> Result<Option<NonNull<work_queue_task>>, CallError> {
         let id = id.try_into().unwrap_or(0);
         self.manager.lock()?.cancel(id);
-        Ok(lock(&self.tasks).remove(&id).map(|task| task.0))
+        Ok(self.tasks.locked().remove(&id).map(|task| task.0))
     }
 }
 

@@ -8,6 +8,7 @@ use std::ffi::{c_char, c_int};
 use std::fs;
 
 use muster_embedded::work_queue::{Bound, ListenerChange, Manager, limitation};
+use muster_proto::sync::Locked as _;
 use muster_session::FileError;
 use muster_session::queue::CallError;
 
@@ -15,13 +16,13 @@ use super::constants::{work_queue_category_mode_t, work_queue_schedule_t};
 use super::messages::refuse;
 use super::queue::{with_manager, work_queue};
 use super::resources::rmsummary;
-use crate::boundary::{lock, present, without_signals};
+use crate::boundary::{present, without_signals};
 use crate::text::Text;
 
 /// Returns the queue's name, or NULL. The string is valid until the name changes.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_name(queue: Option<&work_queue>) -> *const c_char {
-    with_manager("name", queue, |_| Ok(lock(&present(queue)?.name).as_ptr())).unwrap_or_default()
+    with_manager("name", queue, |_| Ok(present(queue)?.name.locked().as_ptr())).unwrap_or_default()
 }
 
 /// Sets the name that workers use to find the queue. Call this before submitting any task.
@@ -30,7 +31,7 @@ pub extern "C" fn work_queue_specify_name(queue: Option<&work_queue>, name: Text
     with_manager("specify_name", queue, |manager| {
         if let Some(text) = name.optional() {
             restart(manager, ListenerChange::Name(text))?;
-            *lock(&present(queue)?.name) = name.copy();
+            *present(queue)?.name.locked() = name.copy();
         }
         Ok(())
     });

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::path;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
@@ -13,6 +13,7 @@ use muster_embedded::local_sites::StopMode;
 use muster_embedded::queue::{LocalWorkers, MasterSettings, OwningQueue};
 use muster_plan::task_options::OptionValue;
 use muster_proto::Resources;
+use muster_proto::sync::Locked as _;
 use muster_session::program::{check_program, find_program};
 use muster_session::queue::{CallError, QueueRequest};
 
@@ -219,7 +220,7 @@ impl Queue {
 
     fn lock_open(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
         // The map is valid after each statement, so a poisoned lock is usable.
-        self.0.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.open.locked()
     }
 }
 

@@ -14,6 +14,7 @@ use muster_plan::library::{
 use muster_plan::sandbox_path::split_input_from;
 use muster_plan::task_options::{OptionValue, TaskOptions};
 use muster_proto::allocation::AllocationMode;
+use muster_proto::os_text::text_of;
 use muster_proto::task::{Algorithm, Dependency, DependencyKind};
 use muster_proto::{TaskId, os_text};
 use muster_session::queue::CallError;
@@ -74,7 +75,7 @@ impl Task {
     /// Creates a task that runs a command with `/bin/sh`, or with the shell set by
     /// [`Task::with_shell`].
     pub fn shell(line: impl AsRef<OsStr>) -> Task {
-        Task::from_line(encode(line))
+        Task::from_line(text_of(line))
     }
 
     /// Runs the command of [`Task::shell`] in another shell, such as `bash` or `bash -o pipefail`.
@@ -85,7 +86,7 @@ impl Task {
 
     /// Adds an argument, which is passed to the program without shell expansion.
     pub fn arg(self, argument: impl AsRef<OsStr>) -> Task {
-        self.change(|task| task.add_word(encode(argument)))
+        self.change(|task| task.add_word(text_of(argument)))
     }
 
     /// Adds arguments.
@@ -115,7 +116,7 @@ impl Task {
     pub fn input(self, path: impl AsRef<Path>) -> Task {
         let path = path.as_ref();
         self.change(|task| {
-            let name = input_name(&encode(path))?;
+            let name = input_name(&text_of(path))?;
             task.add_input(InputSource::Path(path.to_owned()), name)
         })
     }
@@ -123,13 +124,13 @@ impl Task {
     /// Adds a file or directory under another name.
     pub fn input_as(self, path: impl Into<PathBuf>, name: impl AsRef<Path>) -> Task {
         let source = InputSource::Path(path.into());
-        self.change(|task| task.add_input(source, encode(name.as_ref())))
+        self.change(|task| task.add_input(source, text_of(name.as_ref())))
     }
 
     /// Adds a file with these contents.
     pub fn input_bytes(self, contents: impl Into<Vec<u8>>, name: impl AsRef<Path>) -> Task {
         let source = InputSource::Bytes(contents.into().into());
-        self.change(|task| task.add_input(source, encode(name.as_ref())))
+        self.change(|task| task.add_input(source, text_of(name.as_ref())))
     }
 
     /// Adds an archive, tar or tar.gz, that is unpacked into the directory `dir` of the sandbox.
@@ -155,8 +156,8 @@ impl Task {
         bytes: RangeInclusive<u64>,
         name: impl AsRef<Path>,
     ) -> Task {
-        let piece = format!("{}:{}-{}", encode(path.as_ref()), bytes.start(), bytes.end());
-        self.with_option("piece", OptionValue::Named(encode(name.as_ref()), piece))
+        let piece = format!("{}:{}-{}", text_of(path.as_ref()), bytes.start(), bytes.end());
+        self.with_option("piece", OptionValue::Named(text_of(name.as_ref()), piece))
     }
 
     /// Declares a file or directory that the task must write. It is downloaded to the same relative
@@ -170,7 +171,7 @@ impl Task {
 
     /// Declares an output that is downloaded to `path`.
     pub fn output_to(self, name: impl AsRef<Path>, path: impl Into<PathBuf>) -> Task {
-        self.change(|task| task.add_output(encode(name.as_ref()), path.into()))
+        self.change(|task| task.add_output(text_of(name.as_ref()), path.into()))
     }
 
     /// Declares an output that is downloaded only if the task succeeds.
@@ -427,8 +428,8 @@ impl Task {
         output: impl AsRef<Path>,
         name: impl AsRef<Path>,
     ) -> Task {
-        let output = format!("{task}:{}", encode(output.as_ref()));
-        self.with_option("input_from", OptionValue::Named(encode(name.as_ref()), output))
+        let output = format!("{task}:{}", text_of(output.as_ref()));
+        self.with_option("input_from", OptionValue::Named(text_of(name.as_ref()), output))
     }
 }
 
@@ -588,12 +589,8 @@ fn parse_range(text: &str) -> Option<(TaskId, TaskId)> {
     (1 <= first && first <= last).then_some((TaskId(first), TaskId(last)))
 }
 
-fn encode(text: impl AsRef<OsStr>) -> String {
-    os_text::encode(text.as_ref().as_encoded_bytes()).into_owned()
-}
-
 fn text(text: impl AsRef<OsStr>) -> OptionValue {
-    OptionValue::Text(encode(text))
+    OptionValue::Text(text_of(text))
 }
 
 fn number(number: impl Into<f64>) -> OptionValue {
@@ -601,7 +598,7 @@ fn number(number: impl Into<f64>) -> OptionValue {
 }
 
 fn named_value(name: impl AsRef<OsStr>, value: impl AsRef<OsStr>) -> OptionValue {
-    OptionValue::Named(encode(name), encode(value))
+    OptionValue::Named(text_of(name), text_of(value))
 }
 
 #[cfg(test)]

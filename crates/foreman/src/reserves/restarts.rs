@@ -154,7 +154,7 @@ impl Foreman {
             })
         } else {
             (stored.has_run(attempt) || self.entry_of(attempt).is_some())
-                && saved_time(run_result) <= saved.map_or(Span::ZERO, saved_time)
+                && run_result.saved_time() <= saved.map_or(Span::ZERO, RunResult::saved_time)
         }
     }
 
@@ -193,7 +193,7 @@ impl Foreman {
             return false;
         }
         let entry_checkpoint = entry.assigned.body.checkpoint().cloned().unwrap_or_default();
-        let gained_time = saved_time(run_result) - entry_checkpoint.run_time;
+        let gained_time = run_result.saved_time() - entry_checkpoint.run_time;
         let interval = entry.template.checkpoint_interval;
         // A stop is no loss if the task has saved progress, or was due for a periodic checkpoint.
         let is_planned =
@@ -209,8 +209,8 @@ impl Foreman {
         // Testing `gained_time` would be wrong here. The entry is journaled before the
         // `SavedExecution`, so after a crash the entry may already have this checkpoint.
         // `gained_time` is then zero, although the execution must still be saved.
-        if saved_time(run_result)
-            > old_saved_execution.map_or(Span::ZERO, |old| saved_time(&old.ran))
+        if run_result.saved_time()
+            > old_saved_execution.map_or(Span::ZERO, |old| old.ran.saved_time())
         {
             let unreported_time =
                 old_saved_execution.map_or(gained_time, |old| old.unreported_time + gained_time);
@@ -243,7 +243,7 @@ impl Foreman {
         };
         if !result.ran.is_interrupted() {
             Arc::make_mut(&mut result.ran).measured.wall += saved.unreported_time;
-        } else if saved_time(&result.ran) < saved_time(&saved.ran) {
+        } else if result.ran.saved_time() < saved.ran.saved_time() {
             std::mem::swap(&mut result.ran, &mut saved.ran);
         }
         saved.ran.files().for_each(|file| self.cache.unpin(file.digest));
@@ -305,9 +305,4 @@ impl Foreman {
         }
         self.leases.needs_tick = true;
     }
-}
-
-/// Returns the run time saved in an execution's checkpoint, or zero if it has none.
-fn saved_time(run_result: &RunResult) -> Span {
-    run_result.checkpoint().map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
 }

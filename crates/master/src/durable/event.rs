@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use muster_proto::machine::{InvalidRecord, Record};
-use muster_proto::outcome::{Outcome, OutcomeKind};
+use muster_proto::outcome::Outcome;
 use muster_proto::record::{PLAIN, TAGGED, read, write};
 use muster_proto::task::{Checkpoint, FileRef, InputFile, MadeInput, TaskBody, Template};
 use muster_proto::task_set::TaskRange;
@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::durable::identity::NewIncarnation;
 use crate::durable::predecessor_results::LeasedAhead;
 use crate::durable::snapshot::StatePart;
+use crate::durable::state::for_each_file;
 use crate::users::submit_table::SubmitPart;
 use crate::{LaterTasks, MovedTasks};
 
@@ -283,7 +284,13 @@ impl Record for MasterEvent {
             MasterEvent::Amended(Amended { contents, tasks, .. }) => {
                 task_files(contents.as_deref(), tasks.iter().map(|(_, body)| body))
             }
-            MasterEvent::Accounted(outcomes) => outcomes.iter().flat_map(outcome_files).collect(),
+            MasterEvent::Accounted(outcomes) => {
+                let mut files = Vec::new();
+                for outcome in outcomes {
+                    for_each_file(outcome, |digest| files.push(digest));
+                }
+                files
+            }
             MasterEvent::Kept(_, files) => files.iter().map(|file| file.digest).collect(),
             MasterEvent::StreamsPacked(digest, _) => vec![*digest],
             MasterEvent::Received(_, made) => digests(made.iter().flat_map(MadeInput::all_files)),
@@ -338,11 +345,4 @@ fn task_files<'a>(
     bodies: impl Iterator<Item = &'a TaskBody>,
 ) -> Vec<Digest> {
     digests(template.into_iter().flat_map(Template::files).chain(bodies.flat_map(TaskBody::files)))
-}
-
-fn outcome_files(outcome: &Outcome) -> Vec<Digest> {
-    let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
-        return Vec::new();
-    };
-    ran.files().map(|file| file.digest).collect()
 }

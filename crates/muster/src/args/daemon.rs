@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use muster_node::daemon::{DaemonError, DaemonOptions, Discovery, ShareDir};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_store::Durability;
@@ -13,6 +12,7 @@ use muster_transport::endpoint::LinkRate;
 use muster_transport::keys::JoinedHost;
 
 use super::catalog::CatalogAddressArgs;
+use crate::args::keys::KeysArgs;
 use crate::args::values::parse_size;
 
 /// Options common to all daemons.
@@ -31,9 +31,8 @@ pub struct DaemonArgs {
     /// Directory in which the daemon stores its state
     #[arg(long, value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
-    /// Directory of the federation's keys
-    #[arg(long, value_name = "DIR", env = "MUSTER_KEYS", value_parser = OsStringValueParser::new().map(PathBuf::from))]
-    keys: Option<PathBuf>,
+    #[command(flatten)]
+    pub keys: KeysArgs,
     /// Log as JSON lines
     #[arg(long)]
     pub log_json: bool,
@@ -57,7 +56,7 @@ impl DaemonArgs {
         state_dir: PathBuf,
         listen: Option<SocketAddr>,
     ) -> Result<DaemonOptions, CommandError> {
-        self.options_with_keys(self.keys_dir()?, state_dir, listen)
+        self.options_with_keys(self.keys.dir()?, state_dir, listen)
     }
 
     /// Returns the options of a master or foreman, with the scratch directory from
@@ -76,24 +75,13 @@ impl DaemonArgs {
         Ok(DaemonOptions { scratch_dir, ..self.options(state_dir, Some(listen))? })
     }
 
-    /// Returns the key directory.
-    ///
-    /// # Errors
-    /// Fails if `--keys` is not given and there is no home directory.
-    pub fn keys_dir(&self) -> Result<PathBuf, CommandError> {
-        // An empty `MUSTER_KEYS` is treated as unset.
-        let explicit_dir = self.keys.clone();
-        let explicit_dir = explicit_dir.filter(|keys| !keys.as_os_str().is_empty());
-        Ok(explicit_dir.map_or_else(dirs::keys, Ok)?)
-    }
-
     /// Returns the addresses of the masters and foremen that `muster join` saved. The list is empty
     /// if this host has not joined a federation.
     ///
     /// # Errors
     /// Fails if the key directory is unknown or unreadable.
     pub fn joined_parent_addresses(&self) -> Result<Vec<String>, CommandError> {
-        let joined = JoinedHost::open(&self.keys_dir()?)?;
+        let joined = JoinedHost::open(&self.keys.dir()?)?;
         Ok(joined.map_or_else(Vec::new, |joined| joined.parents()))
     }
 

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use muster_proto::diagnostic::CommandError;
 use muster_study::dirs;
 use muster_transport::identity::Authority;
@@ -11,7 +12,7 @@ use muster_transport::identity::Authority;
 #[derive(Args, Debug)]
 pub struct KeysArgs {
     /// Directory of the federation's keys
-    #[arg(long, value_name = "DIR", env = "MUSTER_KEYS")]
+    #[arg(long, value_name = "DIR", env = "MUSTER_KEYS", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     pub keys: Option<PathBuf>,
 }
 

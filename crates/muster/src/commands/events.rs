@@ -14,7 +14,6 @@ use muster_session::{Client, FileError};
 use tokio::time::sleep;
 
 use crate::args::{EventSource, LogLocation, NoEvents, RECONNECT_TIMEOUT};
-use crate::output::stdout_error;
 use crate::runtime::runtime;
 
 /// Print a project's events as JSON lines, for example tasks being submitted or ending, and workers
@@ -138,7 +137,7 @@ fn exit_if_pipe_closed(write_result: io::Result<()>) -> Result<Option<ExitCode>,
     match write_result {
         Ok(()) => Ok(None),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Some(ExitCode::Success)),
-        Err(error) => Err(stdout_error(error).into()),
+        Err(error) => Err(FileError::of_stdout(error).into()),
     }
 }
 

@@ -18,6 +18,7 @@ use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::task::{Policy, Template};
 use muster_proto::{Resources, Span};
 use muster_report::outcome::describe_outcome;
+use muster_session::FileError;
 use muster_session::places::ResultPlaces;
 use muster_session::run::{Arrival, Run, RunPlan, RunPolicy};
 use muster_session::scratch::{Cleanup, Scratch, command_scratch};
@@ -27,9 +28,7 @@ use muster_study::records::run_record::RunStart;
 use crate::args::values::{os_text_parser, parse_cores, parse_memory, parse_span};
 use crate::args::{CatalogAddressArgs, MasterAddressArgs, NoMarker, RECONNECT_TIMEOUT};
 use crate::host_capacity::HostCapacity;
-use crate::output::{
-    PrintStyle, RunPrinter, StreamFormat, print_error, print_warnings, stdout_error,
-};
+use crate::output::{PrintStyle, RunPrinter, StreamFormat, print_error, print_warnings};
 use crate::runtime::{Interrupt, runtime};
 
 use streams::StreamPaths;
@@ -148,7 +147,7 @@ impl ExecArgs {
             };
             spec.options.input.extend(streams.input.clone());
             let code = self.run_on_master(&spec, &scratch).await?;
-            streams.finish().await.map_err(stdout_error)?;
+            streams.finish().await.map_err(FileError::of_stdout)?;
             Ok(code)
         });
         // Do not wait for the thread that may be blocked reading the terminal.

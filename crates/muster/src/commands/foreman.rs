@@ -62,7 +62,7 @@ pub struct ForemanArgs {
 /// Runs a foreman until it is told to exit.
 pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
     let data = args.data.offers()?;
-    let discovery = args.discovery.discovery(&args.daemon.keys_dir()?);
+    let discovery = args.discovery.discovery(&args.daemon.keys.dir()?);
     let mut parents = args.parents.clone();
     if args.projects.is_some() && discovery.is_none() && parents.is_empty() {
         return Err(NoCatalog.into());

@@ -11,13 +11,13 @@ use muster_migrate::journal::{StoredRecord, format_of};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::machine::Record;
 use muster_proto::text::quantity::counted;
+use muster_session::FileError;
 use muster_store::journal;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::args::journal_dir;
 use crate::error::JsonError;
-use crate::output::stdout_error;
 
 /// Check or print a journal, in which a master, foreman or catalog replica saves its state
 #[derive(Subcommand, Debug)]
@@ -88,7 +88,9 @@ fn print_records<E: StoredRecord>(
         Ok::<_, CommandError>(())
     })?;
     match written.and_then(|()| out.flush()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(stdout_error(error).into()),
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(FileError::of_stdout(error).into())
+        }
         Ok(()) | Err(_) => Ok(ExitCode::Success),
     }
 }

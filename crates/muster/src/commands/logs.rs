@@ -29,7 +29,7 @@ use crate::args::{
     BadSelector, MasterAddressArgs, RECONNECT_TIMEOUT, RecordedRunArgs, TaskSelector,
     existing_tasks,
 };
-use crate::output::{local_time, print, stdout_error};
+use crate::output::{local_time, print};
 use crate::runtime::runtime;
 use crate::task_list::TaskFilter;
 
@@ -76,10 +76,10 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
         selector.ranges(&name)?
     };
     let [(task, last)] = ranges[..] else {
-        return Err(not_single_task_error(&args.task).into());
+        return Err(BadSelector::NotOne { text: args.task.clone() }.into());
     };
     if task != last {
-        return Err(not_single_task_error(&args.task).into());
+        return Err(BadSelector::NotOne { text: args.task.clone() }.into());
     }
     runtime()?.block_on(async {
         let client = master.connect(RECONNECT_TIMEOUT).await?;
@@ -164,11 +164,7 @@ fn print_recorded(
     }
     print(saved.get(from.saturating_sub(first_saved_offset) as usize..).unwrap_or_default())?;
     failure_stderr
-        .map_or(Ok(()), |bytes| Ok(io::stderr().write_all(bytes).map_err(stdout_error)?))
-}
-
-fn not_single_task_error(text: &str) -> BadSelector {
-    BadSelector::NotOne { text: text.to_owned() }
+        .map_or(Ok(()), |bytes| Ok(io::stderr().write_all(bytes).map_err(FileError::of_stdout)?))
 }
 
 /// Prints a stream or file of one task, from its beginning to its end.
@@ -203,7 +199,7 @@ impl OutputReader<'_> {
             let response =
                 self.client.read_output(self.task, self.source.clone(), self.printed_bytes);
             match response.await? {
-                Ok(chunk) => match self.print(&chunk).map_err(stdout_error)? {
+                Ok(chunk) => match self.print(&chunk).map_err(FileError::of_stdout)? {
                     Progress::Partial => continue,
                     Progress::CaughtUp if !follow => return Ok(()),
                     Progress::CaughtUp => {}
@@ -336,12 +332,12 @@ impl OutputReader<'_> {
                 return Ok(out
                     .write_all(unprinted)
                     .and_then(|()| out.flush())
-                    .map_err(stdout_error)?);
+                    .map_err(FileError::of_stdout)?);
             }
         };
         let scratch = command_scratch(Cleanup::Remove)?;
-        let name =
-            RelPath::new("written").map_err(|error| stdout_error(io::Error::other(error)))?;
+        let name = RelPath::new("written")
+            .map_err(|error| FileError::of_stdout(io::Error::other(error)))?;
         let path = scratch.path().join(name.as_str());
         let target = DownloadTarget { name, file, executable: false };
         self.client.get_files(scratch.path(), &[target]).await?;
@@ -350,7 +346,7 @@ impl OutputReader<'_> {
             Ok(file)
         });
         let mut file = opened.map_err(|source| FileError::new(&path, source))?;
-        io::copy(&mut file, &mut out).map_err(stdout_error)?;
+        io::copy(&mut file, &mut out).map_err(FileError::of_stdout)?;
         Ok(())
     }
 

@@ -20,6 +20,7 @@ use muster_host::clock::Clock;
 use muster_plan::ensemble::EnsembleSpec;
 use muster_plan::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::os_text::local_path;
 use muster_proto::task::InPlace;
 use muster_proto::{Span, TaskId};
 use muster_session::receive::overlaps::report_overlaps;
@@ -28,7 +29,6 @@ use muster_session::run::{ResumeNotes, Run, RunPlan, RunPolicy, table_digest};
 use muster_session::scratch::{Cleanup, Scratch, command_scratch};
 use muster_session::{Client, MasterUse};
 use muster_study::dirs;
-use muster_study::paths::local_path;
 use muster_study::records::run_record::RunStart;
 
 use crate::args::failure_limit::{

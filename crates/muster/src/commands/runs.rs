@@ -8,6 +8,7 @@ use clap::Args;
 use muster_host::runtime::Runtime;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::os_text;
+use muster_proto::os_text::printable;
 use muster_proto::wire::KnownState;
 use muster_report::escape::escape_control;
 use muster_report::text_table::Align::{Left, Right};
@@ -212,10 +213,6 @@ fn task_json(run: &RecordedRun, task: &TaskEntry) -> Value {
         "memory_bytes": task.memory_bytes,
         "files": Vec::from_iter(files),
     })
-}
-
-fn printable(text: &str) -> String {
-    escape_control(&os_text::display(text))
 }
 
 impl Totals {

@@ -36,10 +36,10 @@ pub fn shell(args: &ShellArgs) -> Result<i32, CommandError> {
     let task = match TaskSelector::parse(&args.task)? {
         TaskSelector::Ranges(ranges) => match ranges[..] {
             [(first, last)] if first == last => first,
-            _ => return Err(not_single_task_error(&args.task).into()),
+            _ => return Err(BadSelector::NotOne { text: args.task.clone() }.into()),
         },
         TaskSelector::All | TaskSelector::Last | TaskSelector::Here | TaskSelector::Study => {
-            return Err(not_single_task_error(&args.task).into());
+            return Err(BadSelector::NotOne { text: args.task.clone() }.into());
         }
     };
     let master = args.master.with_runs();
@@ -63,10 +63,6 @@ pub fn shell(args: &ShellArgs) -> Result<i32, CommandError> {
         command.status().map_err(|source| CannotStart { directory: context.directory, source })?;
     let signal = status.signal().map(|signal| 128 + signal);
     Ok(status.code().or(signal).unwrap_or(1))
-}
-
-fn not_single_task_error(text: &str) -> BadSelector {
-    BadSelector::NotOne { text: text.to_owned() }
 }
 
 /// A task's working directory and environment.

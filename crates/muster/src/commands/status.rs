@@ -19,6 +19,7 @@ use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{KnownState, StatusReply};
 use muster_report::live::LiveProject;
 use muster_session::Client;
+use muster_session::FileError;
 use muster_session::connect::status_json;
 use muster_session::studies::load_standings;
 use muster_study::running_runs::running_runs;
@@ -120,7 +121,7 @@ fn print_status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
                     return Ok(ExitCode::Success);
                 }
-                written => written.map_err(crate::output::stdout_error)?,
+                written => written.map_err(FileError::of_stdout)?,
             }
             sleep(WATCH_INTERVAL).await;
         }

@@ -8,14 +8,14 @@ use muster_proto::task::{Argv, TaskBody};
 use muster_proto::task_set::TaskRange;
 use muster_proto::wire::QueueSize;
 use muster_session::Client;
+use muster_session::FileError;
 use muster_session::run::{LoggedEnds, RunPlan};
 use serde_json::json;
 
 use crate::args::failure_limit::HaltCondition;
 use crate::args::{RECONNECT_TIMEOUT, format_ranges, refuse_late_option, refuse_unread_input};
 use crate::output::{
-    hint_at_expanded_input, print_warnings, report_kept, report_nothing_to_run, stdout_error,
-    warn_of_excluded,
+    hint_at_expanded_input, print_warnings, report_kept, report_nothing_to_run, warn_of_excluded,
 };
 use crate::receive::{People, WaitSelection, Waiter};
 use crate::runtime::runtime;
@@ -135,6 +135,6 @@ fn print_submitted(args: &SubmitArgs, ranges: &[TaskRange]) -> Result<(), Comman
     } else {
         tasks
     };
-    writeln!(io::stdout(), "{line}").map_err(stdout_error)?;
+    writeln!(io::stdout(), "{line}").map_err(FileError::of_stdout)?;
     Ok(())
 }

@@ -15,6 +15,7 @@ use muster_deploy::services::{self, Manager};
 use muster_deploy::step::Step;
 use muster_deploy::upgrade::upgrade_all;
 use muster_deploy::{replace_host, tunnel};
+use muster_host::machine::non_empty_variable;
 use muster_pool::{BatchSystem, Definition};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::{Role, Span};
@@ -125,7 +126,7 @@ fn prepare_catalog(name: &str, service_manager: Manager) -> Result<ExitCode, Com
             for project in joined::projects(None) {
                 primary::status(&primary::of_project(&project));
             }
-        } else if has_other_project && !has_catalog_variable() {
+        } else if has_other_project && non_empty_variable("MUSTER_CATALOG").is_none() {
             return print_steps(start_catalog(service_manager)?);
         }
     }
@@ -145,12 +146,8 @@ fn stop_unregistered_master(name: &str) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn has_catalog_variable() -> bool {
-    std::env::var_os("MUSTER_CATALOG").is_some_and(|value| !value.is_empty())
-}
-
 fn note_missing_site(name: &str) -> Result<ExitCode, CommandError> {
-    if joined::catalog(None).is_none() && !has_catalog_variable() {
+    if joined::catalog(None).is_none() && non_empty_variable("MUSTER_CATALOG").is_none() {
         eprintln!(
             "muster: warning: no site can find {name}, because the federation has no catalog. Ask its \
              owner to run `muster service install catalog start`, and then repeat this command"

@@ -425,7 +425,7 @@ impl WorkerArgs {
 
     /// Returns the person to whom the worker is restricted, or an empty list if it serves everyone.
     fn served_people(&self) -> Result<Vec<String>, CommandError> {
-        let keys = self.daemon.keys_dir().unwrap_or_default();
+        let keys = self.daemon.keys.dir().unwrap_or_default();
         Ok(self.person.person(&keys)?.into_iter().collect())
     }
 
@@ -463,7 +463,7 @@ impl WorkerArgs {
 
     /// Returns the parent's address, or how to find a parent in the catalog.
     fn parent(&self) -> Result<ParentSource, CommandError> {
-        let catalog = self.catalog.replicas_or_joined(self.daemon.keys_dir().ok().as_deref());
+        let catalog = self.catalog.replicas_or_joined(self.daemon.keys.dir().ok().as_deref());
         if let Some(parent) = &self.parent {
             // The list may give several names for the parent's host, and a compute node may know
             // only some of them. Fail only if an address is malformed, or if no name resolves.
@@ -479,7 +479,7 @@ impl WorkerArgs {
             return Ok(ParentSource::Address(resolved, catalog.unwrap_or_default()));
         }
         if let Some(name) = &self.manager_name {
-            return Ok(named_master::follow(name, self.daemon.keys_dir()?));
+            return Ok(named_master::follow(name, self.daemon.keys.dir()?));
         }
         if catalog.is_none()
             && self.project.is_none()

@@ -7,12 +7,12 @@ use muster_plan::arguments::PlaceholderText;
 use muster_plan::ensemble::{Ensemble, EnsembleSpec, InputFiles};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::os_text;
+use muster_proto::os_text::local_path;
 use muster_proto::task::{OutputLocation, ReturnWhen};
 use muster_proto::text::quantity::counted;
-use muster_report::escape::escape_control;
-use muster_study::paths::local_path;
+use muster_session::FileError;
 
-use crate::output::{print_warnings, shell_quote, stdout_error};
+use crate::output::{print_warnings, shell_quote};
 
 /// Checks all input files, and prints each task's command line, quoted for a shell.
 ///
@@ -45,7 +45,7 @@ pub fn dry_run(
         }
         match writeln!(stdout, "{text}") {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => break,
-            Err(source) => return Err(stdout_error(source).into()),
+            Err(source) => return Err(FileError::of_stdout(source).into()),
             Ok(()) => {}
         }
     }
@@ -63,7 +63,7 @@ fn describe_files(
     if ensemble.in_place().is_some() {
         return "\n  # runs in this directory: no file is sent or returned".to_owned();
     }
-    let printable = |text: &str| escape_control(&os_text::display(text));
+    let printable = |text: &str| os_text::printable(text);
     let mut text = String::new();
     if let Some(files) = ensemble.seen_files().filter(|files| !files.is_empty()) {
         let _ = write!(

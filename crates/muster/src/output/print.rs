@@ -12,7 +12,9 @@ use muster_session::FileError;
 /// Fails on any other write error.
 pub fn print(text: &(impl AsRef<[u8]> + ?Sized)) -> Result<ExitCode, CommandError> {
     match io::stdout().lock().write_all(text.as_ref()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(stdout_error(error).into()),
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(FileError::of_stdout(error).into())
+        }
         Ok(()) | Err(_) => Ok(ExitCode::Success),
     }
 }
@@ -21,11 +23,6 @@ pub fn print(text: &(impl AsRef<[u8]> + ?Sized)) -> Result<ExitCode, CommandErro
 pub fn print_error(error: &dyn Diagnostic) {
     let lines: Vec<String> = error.to_string().lines().map(escape_control).collect();
     eprintln!("muster: {} [{}]", lines.join("\n"), error.code());
-}
-
-/// Wraps an error from writing to standard output.
-pub fn stdout_error(source: io::Error) -> FileError {
-    FileError::new("standard output", source)
 }
 
 /// Syncs standard output and error if they are redirected to files. Once the master is told that

@@ -2,7 +2,6 @@
 
 use muster_plan::ensemble::{Ensemble, EnsembleSpec};
 use muster_proto::os_text;
-use muster_report::escape::escape_control;
 
 /// Prints a line to standard error.
 pub fn print_note(note: &str) {
@@ -12,7 +11,7 @@ pub fn print_note(note: &str) {
 /// Prints warnings to standard error.
 pub fn print_warnings(warnings: impl IntoIterator<Item = String>) {
     for warning in warnings {
-        eprintln!(" warning: {}", escape_control(&os_text::display(&warning)));
+        eprintln!(" warning: {}", os_text::printable(&warning));
     }
 }
 

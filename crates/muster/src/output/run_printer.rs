@@ -15,6 +15,7 @@ use muster_proto::outcome::OutcomeKind;
 use muster_proto::task_set::{TaskSet, describe_tasks};
 use muster_proto::wire::KnownState;
 use muster_report::escape::escape_control;
+use muster_session::FileError;
 use muster_session::places::RenamedResult;
 use muster_session::receive::download::TaskStreams;
 use muster_session::receive::notes::{RunNotes, UnmatchedPatterns};
@@ -27,7 +28,7 @@ use super::outcome_json::outcome_json;
 use super::print::sync_redirected_output;
 use super::result_notes::{describe_notes, describe_renamed_results, describe_unsaved};
 use super::streams::TaggedStreams;
-use super::{ProgressPrinter, Streams, Tally, print_warnings, shell_quote, stdout_error};
+use super::{ProgressPrinter, Streams, Tally, print_warnings, shell_quote};
 
 /// Selects which command's output conventions to follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -325,14 +326,16 @@ impl RunObserver for RunPrinter {
                 print_warnings([warning]);
             }
             RunEvent::Unreadable(ensemble, rows) => {
-                self.add_unreadable(ensemble, rows).map_err(stdout_error)?
+                self.add_unreadable(ensemble, rows).map_err(FileError::of_stdout)?
             }
             // This row has nothing to print. Add empty output, so that `--keep-order` moves past
             // it.
             RunEvent::CollectedElsewhere(row) => {
-                self.streams.add(row, TaggedStreams::default()).map_err(stdout_error)?
+                self.streams.add(row, TaggedStreams::default()).map_err(FileError::of_stdout)?
             }
-            RunEvent::Ended(task, output) => self.add_ended(task, output).map_err(stdout_error)?,
+            RunEvent::Ended(task, output) => {
+                self.add_ended(task, output).map_err(FileError::of_stdout)?
+            }
             RunEvent::Flush => {
                 if let Some(last) = self.last_byte.take() {
                     self.progress.restore(last == b'\n');

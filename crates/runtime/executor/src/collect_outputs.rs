@@ -25,12 +25,14 @@ use muster_proto::limits::{
     FILES_PER_TASK_MAX, LISTED_BYTES_MAX, LISTED_FILES_MAX, SEPARATE_FILES_MAX,
 };
 use muster_proto::outcome::{DroppedFile, OutputModes, ReturnedFile};
+use muster_proto::path::split_name;
 use muster_proto::task::{
     FileAttributes, FileRef, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
 };
 use muster_proto::{Digest, RelPath, os_text};
 use muster_store::content::ContentStore;
 use muster_store::glob::{ExcludedPaths, PathPattern, SEARCH_STEPS_MAX, SearchError};
+use muster_store::is_full;
 use muster_store::open_within::open_within;
 use muster_store::{glob, remove_tree};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, Stat};
@@ -154,15 +156,10 @@ pub(super) fn move_into_store(
 
 /// Converts an error from storing an output file or stream into an exit reason.
 pub(super) fn store_failure(name: &str, error: &io::Error) -> ExitReason {
-    if is_no_space(error) {
+    if is_full(error) {
         return ExitReason::NoSpace;
     }
     ExitReason::CollectingFailed { name: name.to_owned(), reason: error.to_string() }
-}
-
-/// Returns whether the disk or the quota is full. On another disk the execution may succeed.
-pub(super) fn is_no_space(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 struct Collector<'a> {
@@ -691,11 +688,6 @@ fn make_writable(dir: BorrowedFd<'_>) -> io::Result<()> {
         rustix::fs::fchmod(dir, mode | Mode::WUSR)?;
     }
     Ok(())
-}
-
-/// Splits a name into its directory and its last component.
-fn split_name(name: &str) -> (&str, &str) {
-    name.rsplit_once('/').unwrap_or(("", name))
 }
 
 /// Resolves the target of the symbolic link `name` lexically. Returns `None` if it leaves the

@@ -4,12 +4,12 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use muster_host::random_number;
 use muster_proto::task::{DirectInput, direct_output_path};
 use muster_proto::{Digest, os_text};
 use muster_store::content::hash_open_file;
@@ -69,7 +69,7 @@ pub(super) fn move_output(
         return None;
     }
     // Pick a random number, because several workers share the directory without coordinating.
-    let number = RandomState::new().hash_one((std::process::id(), stat.st_ino)).max(1);
+    let number = random_number().max(1);
     let target = direct_output_path(direct_dir, number);
     rustix::fs::renameat_with(dir, name, CWD, target, RenameFlags::NOREPLACE).ok()?;
     Some(DirectOutput { digest, number })

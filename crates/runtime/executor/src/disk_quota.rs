@@ -10,17 +10,18 @@ use std::collections::{BTreeSet, HashMap};
 use std::ffi::CString;
 use std::io;
 use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 
 use muster_host::clock::Clock;
 use muster_proto::outcome::Resource;
 use muster_proto::{Span, Time};
 use muster_store::remove_tree;
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
+use rustix::fs::{AtFlags, FileType, Stat};
 use rustix::io::Errno;
 
 use super::message::{ExecutionSpec, ExitReason};
 use super::sandbox::Sandbox;
+use crate::sandbox::open_directory;
 
 /// The disk limits of one execution.
 pub(super) struct DiskQuota {
@@ -137,7 +138,7 @@ impl DiskQuota {
                 }
             } else if depth < DEPTH_MAX
                 && let Ok(subdirectory) =
-                    open(dir, &name).and_then(|fd| read(fd, path_with_suffix(b"/")))
+                    open_directory(dir, &name).and_then(|fd| read(fd, path_with_suffix(b"/")))
             {
                 // Directories that the task made inaccessible are skipped, because they cannot
                 // grow.
@@ -193,11 +194,6 @@ impl OpenDirectory {
         })?;
         Ok(Self { fd, path, entries })
     }
-}
-
-fn open(dir: BorrowedFd<'_>, name: &std::ffi::CStr) -> io::Result<OwnedFd> {
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    Ok(rustix::fs::openat(dir, name, flags, Mode::empty())?)
 }
 
 fn file_type(stat: &Stat) -> FileType {

@@ -7,13 +7,14 @@ use std::fs;
 use std::io::{self, IoSlice, Read};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
+use muster_proto::sync::Locked as _;
 use muster_proto::wire::OutputSource;
+use muster_store::create_missing;
 use muster_store::remove_tree;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{
@@ -107,7 +108,7 @@ impl ForkServer {
         let slots = config.state_dir.join("slots");
         remove_tree::remove_tree(&slots)?;
         remove_tree::remove_tree(&config.state_dir.join(super::TREES_DIR))?;
-        create_directory(&slots)?;
+        create_missing(&slots)?;
         let config = ForkServerConfig {
             state_dir: config.state_dir.canonicalize()?,
             store_dir: config.store_dir.canonicalize()?,
@@ -153,7 +154,7 @@ impl ForkServer {
         slot: u32,
         namespace: UserNamespace,
     ) -> io::Result<SupervisorLink> {
-        let generation = self.lock_running().generation;
+        let generation = self.running.locked().generation;
         self.try_start_supervisor(slot, namespace).or_else(|error| {
             tracing::warn!(slot, %error, "a slot supervisor cannot be started; repairing");
             self.repair(generation)?;
@@ -168,7 +169,7 @@ impl ForkServer {
     /// Fails if the host is to blame: the fork server has died too, or a small file cannot be
     /// written.
     pub fn check_host(&self, generation: u32) -> io::Result<()> {
-        let running = self.lock_running();
+        let running = self.running.locked();
         if running.generation != generation || running.has_died(SERVER_EXIT_TIMEOUT) {
             return Err(io::Error::other("the fork server has died"));
         }
@@ -188,11 +189,11 @@ impl ForkServer {
     /// first starts generation 4, and the second restarts nothing.
     fn repair(&self, generation: u32) -> io::Result<()> {
         let slots = self.config.state_dir.join("slots");
-        create_directory(&slots)?;
+        create_missing(&slots)?;
         if let Some(dir) = &self.config.results_dir {
-            create_directory(dir)?;
+            create_missing(dir)?;
         }
-        let mut running = self.lock_running();
+        let mut running = self.running.locked();
         if !running.slots_link.is_valid() {
             running.slots_link = ShortLink::create(&slots);
         }
@@ -247,11 +248,7 @@ impl ForkServer {
 
     /// Returns the fork server's PID, for reports.
     pub fn pid(&self) -> u32 {
-        self.lock_running().process.id()
-    }
-
-    fn lock_running(&self) -> MutexGuard<'_, RunningServer> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.locked().process.id()
     }
 
     /// Requests a supervisor that has `supervisor_end` as its end of the connection. Returns the fork
@@ -262,7 +259,7 @@ impl ForkServer {
         namespace: UserNamespace,
         supervisor_end: &OwnedFd,
     ) -> io::Result<u32> {
-        let running = self.lock_running();
+        let running = self.running.locked();
         let request = StartSupervisor {
             slot,
             slot_dir: utf8_path(&self.config.state_dir.join("slots").join(slot.to_string()))?,
@@ -304,11 +301,6 @@ impl RunningServer {
         let mut link = [PollFd::new(self.process.link(), PollFlags::RDHUP)];
         poll(&mut link, Some(&timeout)).is_ok_and(|ready| ready > 0)
     }
-}
-
-/// Creates a directory that only its owner can access, and any missing parents.
-fn create_directory(path: &Path) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
 pub(super) fn socket_pair(kind: SocketType) -> io::Result<(OwnedFd, OwnedFd)> {

@@ -19,12 +19,14 @@ use muster_store::content::{
     COPIED_BYTES_MAX, CheckoutMode, ContentError, ContentStore, ExclusiveLink, FileUse, Stamp,
     mtime_only_timestamps,
 };
+use muster_store::is_full;
 use muster_store::open_within::open_within;
 use muster_store::remove_tree;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 
 use super::change_watch::CPU_COUNT;
+use super::direct_files;
 use super::input_tree::LINKED_BYTES_MIN;
 use super::layer::Mounts;
 use super::message::{ExecutionSpec, ExitReason};
@@ -33,7 +35,6 @@ use super::reused_entries::Origin;
 use super::reused_inputs::{Placement, SandboxLayout, sandbox_failure};
 use super::sandbox::{Sandbox, free_bytes};
 use super::unpack::{DirectoryAttributes, Selection, UnpackError, Unpacked, Unpacker};
-use super::{collect_outputs, direct_files};
 
 /// The name prefix of internal inputs for function calls. They are safe to hard-link, because only
 /// the long-lived process that executes the calls opens them, and never for writing.
@@ -81,7 +82,7 @@ pub(super) fn unpacking_failure(
             let _ = store.verify(input.file.digest);
             staging_failed("its contents are corrupt".to_owned())
         }
-        UnpackError::Disk(error) if collect_outputs::is_no_space(&error) => ExitReason::NoSpace,
+        UnpackError::Disk(error) if is_full(&error) => ExitReason::NoSpace,
         UnpackError::Disk(error) => staging_failed(error.to_string()),
     }
 }
@@ -570,7 +571,7 @@ pub(super) fn usage_of(kind: InputKind) -> FileUse {
 }
 
 pub(super) fn staging_failure(name: &RelPath, error: &io::Error) -> ExitReason {
-    if collect_outputs::is_no_space(error) {
+    if is_full(error) {
         return ExitReason::NoSpace;
     }
     if Errno::from_io_error(error) == Some(Errno::LOOP) {

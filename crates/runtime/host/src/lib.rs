@@ -9,3 +9,8 @@ pub mod machine;
 pub mod memory;
 pub mod runtime;
 pub mod tasks;
+
+/// Returns a random number from the kernel. A forked process gets other numbers than its parent.
+pub fn random_number() -> u64 {
+    getrandom::u64().expect("Linux supplies random numbers")
+}

@@ -63,6 +63,11 @@ pub fn variable(name: &str) -> Option<String> {
     env::var(name).ok()
 }
 
+/// Like [`variable`], but an empty variable counts as unset.
+pub fn non_empty_variable(name: &str) -> Option<String> {
+    variable(name).filter(|value| !value.is_empty())
+}
+
 /// Returns the number at the start of a text such as `4(x2)`.
 pub fn first_number(text: &str) -> Option<u64> {
     let end = text.find(|digit: char| !digit.is_ascii_digit());

@@ -21,9 +21,10 @@ mod thread_pool;
 
 use std::cell::RefCell;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
+use muster_proto::sync::Locked as _;
 use tokio::runtime::{Builder, Handle};
 use tokio::time::{Instant, sleep_until};
 
@@ -188,16 +189,12 @@ impl<T> PerProcess<T> {
 
     pub fn with<R>(&self, access: impl FnOnce(&mut T) -> R) -> R {
         let process = std::process::id();
-        let mut value = lock(&self.value);
+        let mut value = self.value.locked();
         // After a fork, leak the parent's value, whose threads do not exist in this process.
         std::mem::forget(value.take_if(|(owner, _)| *owner != process));
         let (_, current) = value.get_or_insert_with(|| (process, (self.create)()));
         access(current)
     }
-}
-
-fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 thread_local! {

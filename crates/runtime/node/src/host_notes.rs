@@ -4,12 +4,13 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use muster_host::runtime::housekeeping;
 use muster_host::runtime::stalls::Disk;
 use muster_proto::Span;
 use muster_proto::reason::{NoteKind, OmittedItems};
+use muster_proto::sync::Locked as _;
 use muster_transport::identity::Credentials;
 
 struct HostNotes {
@@ -71,7 +72,7 @@ fn lock_notes() -> MutexGuard<'static, HostNotes> {
         find_tunnel_notes: None,
         tunnel_notes: Vec::new(),
     });
-    NOTES.lock().unwrap_or_else(PoisonError::into_inner)
+    NOTES.locked()
 }
 
 const TUNNEL_INTERVAL: Span = Span::secs(4);

@@ -26,7 +26,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use muster_proto::Digest;
@@ -507,11 +507,6 @@ pub fn hash_open_file(file: File) -> Result<(Digest, u64), ContentError> {
     let stamp = Stamp::of(&file.metadata()?);
     let mut source = SourceFile { path, file, stamp };
     Ok((source.hash()?.digest, stamp.size))
-}
-
-/// Locks a mutex whose value stays consistent after a panic.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The path of an object in the store at `root`, whether it exists or not.

@@ -3,7 +3,7 @@
 //! Tests can make a single call fail, or simulate a crash by failing all calls from some point on.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read};
+use std::io::{self};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
@@ -102,13 +102,6 @@ pub(crate) fn make_dir(dir: &Path) -> io::Result<()> {
 /// fails, the file grows as it is written.
 pub(crate) fn preallocate(file: &File, offset: u64, bytes: u64) {
     let _ = fallocate(file, FallocateFlags::empty(), offset, bytes);
-}
-
-/// Returns an unpredictable random number.
-pub(crate) fn random_u32() -> io::Result<u32> {
-    let mut bytes = [0; 4];
-    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(u32::from_le_bytes(bytes))
 }
 
 /// Returns whether `error` means that the disk or a quota is full.

@@ -14,6 +14,11 @@ pub struct FileError {
 }
 
 impl FileError {
+    /// Wraps an error from writing to standard output.
+    pub fn of_stdout(source: io::Error) -> FileError {
+        FileError::new("standard output", source)
+    }
+
     /// Attaches a path to an IO error.
     pub fn new(path: impl AsRef<Path>, source: io::Error) -> FileError {
         FileError { path: path.as_ref().to_owned(), source }

@@ -119,7 +119,7 @@ pub fn create_probe_file(dir: impl AsFd) -> io::Result<File> {
     if let Ok(file) = open(".", OFlags::TMPFILE) {
         return Ok(file.into());
     }
-    let name = format!(".muster-{:08x}.probe", disk::random_u32()?);
+    let name = format!(".muster-{:08x}.probe", getrandom::u32()?);
     let file = open(&name, OFlags::CREATE | OFlags::EXCL)?;
     unlinkat(&dir, &name, AtFlags::empty())?;
     Ok(file.into())

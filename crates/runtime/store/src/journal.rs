@@ -233,7 +233,8 @@ fn create_if_missing(dir: &Path, limits: Limits) -> Result<(), JournalError> {
             return Err(JournalError::Missing { file: manifest });
         }
     }
-    let header = FileHeader { salt: disk::random_u32()?, generation: 1, number: 1, lsn: Lsn(1) };
+    let salt = getrandom::u32().map_err(std::io::Error::from)?;
+    let header = FileHeader { salt, generation: 1, number: 1, lsn: Lsn(1) };
     SegmentWriter::create(dir, header, limits.segment_bytes)?;
     write_new_manifest(dir, FileHeader { lsn: Lsn(0), ..header })?;
     activate_manifest(dir)?;

@@ -44,6 +44,7 @@ pub mod helper_threads;
 mod host_share;
 mod image;
 pub mod journal;
+mod listing;
 pub mod lock;
 pub mod open_within;
 mod private_dir;
@@ -65,7 +66,8 @@ pub use image::is_image;
 pub use journal::{
     CompactedRecords, Compaction, Journal, JournalError, Limits, Recovery, Report, Torn,
 };
+pub use listing::entries;
 pub use lock::{DirLock, LockError, LockHolder, LockWatch};
-pub use private_dir::{claim_private, create_private};
+pub use private_dir::{claim_private, create_missing, create_private};
 pub use publish::Durability;
 pub use remove_tree::remove_tree;

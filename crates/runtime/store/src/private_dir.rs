@@ -58,7 +58,7 @@ pub fn claim_private(dir: &Path) -> io::Result<()> {
 
 /// Creates a directory and its parents with mode 700, and leaves an existing directory alone. This
 /// is for the subdirectories of a directory that [`create_private`] has opened.
-pub(crate) fn create_missing(dir: &Path) -> io::Result<()> {
+pub fn create_missing(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 

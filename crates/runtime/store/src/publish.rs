@@ -86,7 +86,7 @@ pub fn write_file(
     write: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let temporary = dir.join(temporary_name(format_args!("{:08x}", disk::random_u32()?)));
+    let temporary = dir.join(temporary_name(format_args!("{:08x}", getrandom::u32()?)));
     let mut draft = PathDraft {
         directory: File::open(dir)?,
         file: File::create_new(&temporary)?,

@@ -82,21 +82,13 @@ pub fn remove_contents(tree_root: BorrowedFd<'_>) -> io::Result<()> {
         if depth == DEPTH_MAX {
             // Move the subtree up to `tree_root` and remove it later, to limit the number of open
             // descriptors.
-            rustix::fs::renameat(current_dir, &name, tree_root, random_name()?)?;
+            // The name is random, so that a task cannot have created a conflicting entry.
+            let hoisted = format!(".hoisted-{:016x}", getrandom::u64()?);
+            rustix::fs::renameat(current_dir, &name, tree_root, hoisted)?;
         } else {
             dir_stack.push(OpenDirectory::new(fd, name));
         }
     }
-}
-
-/// Returns a random name, so that a task cannot have created a conflicting entry.
-fn random_name() -> io::Result<String> {
-    let mut name = [0; 16];
-    let filled = rustix::rand::getrandom(&mut name, rustix::rand::GetRandomFlags::empty())?;
-    if filled < name.len() {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
-    Ok(format!(".hoisted-{:032x}", u128::from_le_bytes(name)))
 }
 
 /// Calls `visit` with the name and type of every entry until it returns false. The caller can reuse the buffer.

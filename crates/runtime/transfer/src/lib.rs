@@ -31,10 +31,11 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use muster_bookkeeping::BroadcastTrees;
+use muster_proto::sync::Locked as _;
 use muster_proto::wire::CloseCode;
 use muster_proto::wire::bulk::SitePeer;
 use muster_proto::{Digest, Peer, Role};
@@ -193,7 +194,7 @@ impl ConnectionPool {
 
     fn with_state<T>(&self, change: impl FnOnce(&mut PoolState) -> T) -> T {
         // A panic cannot leave the map half changed, so a poisoned lock is still consistent.
-        change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.state.locked())
     }
 }
 

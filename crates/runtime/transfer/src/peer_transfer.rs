@@ -11,10 +11,11 @@
 //! large file, and accepts only workers of its own federation and site.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use muster_proto::machine::FetchResult;
+use muster_proto::sync::Locked as _;
 use muster_proto::wire::CloseCode;
 use muster_proto::wire::bulk::{BulkRequest, SITE_PEERS_BYTES_MAX, SitePeer};
 use muster_proto::{Digest, Peer, Role, Span, Time};
@@ -150,7 +151,7 @@ impl SitePeers {
 
     fn with_state<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         // The fields are independent of each other, so a poisoned lock is still consistent.
-        change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.state.locked())
     }
 }
 

@@ -12,10 +12,11 @@
 //! file's contents.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use muster_proto::Digest;
 use muster_proto::limits::PUSHED_BYTES_MAX;
+use muster_proto::sync::Locked as _;
 use muster_proto::task::FileRef;
 use muster_proto::wire::bulk::{ABSENT, BulkRequest};
 use muster_transport::endpoint::Link;
@@ -63,7 +64,7 @@ impl Pushes {
     /// Queues the small files in `files` that the peer is not known to have, until the queue is
     /// full.
     pub fn push(&self, files: impl IntoIterator<Item = FileRef>) {
-        let mut outgoing = lock(&self.outgoing);
+        let mut outgoing = self.outgoing.locked();
         for file in files.into_iter().filter(|file| file.bytes <= PUSHED_BYTES_MAX) {
             if outgoing.is_closed || outgoing.queued_bytes >= PACK_BYTES {
                 break;
@@ -83,7 +84,7 @@ impl Pushes {
     /// returns the push number and then forgets that number. A second request for the file
     /// therefore finds `None`, and is answered with the contents.
     pub(super) fn record_transfers(&self, digests: &[Digest]) -> Vec<Option<u64>> {
-        let mut outgoing = lock(&self.outgoing);
+        let mut outgoing = self.outgoing.locked();
         let is_open = !outgoing.is_closed;
         let numbers = digests.iter().map(|digest| outgoing.remember(*digest, None));
         numbers.map(|number| number.filter(|_| is_open)).collect()
@@ -99,7 +100,7 @@ impl Pushes {
             let Err(error) = self.send_queued(&mut sending, link, store).await;
             tracing::debug!(peer = %link.peer(), why = %error, "files are pushed no longer");
         }
-        lock(&self.outgoing).is_closed = true;
+        self.outgoing.locked().is_closed = true;
     }
 
     async fn send_queued(
@@ -110,7 +111,7 @@ impl Pushes {
     ) -> Result<std::convert::Infallible, TransferError> {
         stream::write(sending, &BulkRequest::Push.encode()).await?;
         loop {
-            let digests = lock(&self.outgoing).take_batch();
+            let digests = self.outgoing.locked().take_batch();
             if digests.is_empty() {
                 self.queued.notified().await;
                 continue;
@@ -143,7 +144,7 @@ impl Pushes {
         link: &Link,
     ) -> Result<(), TransferError> {
         let Err(error) = self.receive_files(receiving, link).await;
-        lock(&self.incoming).is_closed = true;
+        self.incoming.locked().is_closed = true;
         self.arrived.notify_waiters();
         Err(error)
     }
@@ -163,14 +164,14 @@ impl Pushes {
                 bytes if bytes > PUSHED_BYTES_MAX => return Err(TransferError::Protocol),
                 bytes => Some(stream::read_small(receiving, bytes, link.rate_limiter()).await?),
             };
-            lock(&self.incoming).add(digest, contents);
+            self.incoming.locked().add(digest, contents);
             self.arrived.notify_waiters();
         }
     }
 
     /// Takes the unverified contents of a pushed file, if it has arrived.
     pub(super) fn take(&self, digest: Digest) -> Option<Vec<u8>> {
-        lock(&self.incoming).files.remove(&digest)
+        self.incoming.locked().files.remove(&digest)
     }
 
     /// Waits until all these files have arrived; cancel safe.
@@ -178,7 +179,7 @@ impl Pushes {
         loop {
             let arrived = self.arrived.notified();
             while let [first, rest @ ..] = digests
-                && lock(&self.incoming).files.contains_key(first)
+                && self.incoming.locked().files.contains_key(first)
             {
                 digests = rest;
             }
@@ -196,7 +197,7 @@ impl Pushes {
     pub(super) async fn wait_for_push(&self, number: u64) -> Result<(), TransferError> {
         loop {
             let arrived = self.arrived.notified();
-            if lock(&self.incoming).has_received_or_closed(number) {
+            if self.incoming.locked().has_received_or_closed(number) {
                 return Ok(());
             }
             stream::with_timeout(STALL_TIMEOUT, arrived).await?;
@@ -250,11 +251,6 @@ impl Incoming {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Ignore poisoning, because an interrupted update costs at most a redundant transfer.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The number of files that a connection remembers, to avoid pushing a file twice. The limit is
 /// high because a site may fetch inputs long before their tasks are assigned, in order to keep
 /// working while its master is unreachable.
@@ -284,7 +280,7 @@ mod tests {
 
         pushes.push([small, large, sent, small]);
 
-        assert_eq!(lock(&pushes.outgoing).take_batch(), [small.digest]);
+        assert_eq!(pushes.outgoing.locked().take_batch(), [small.digest]);
         let requested = [small.digest, large.digest, small.digest];
         // `small` was push 1, `large` was never pushed, and the second `small` gets no number.
         assert_eq!(pushes.record_transfers(&requested), [Some(1), None, None]);

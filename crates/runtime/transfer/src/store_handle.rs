@@ -14,12 +14,13 @@ mod jobs;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::{io, thread};
 
 use muster_host::clock::wall_ms;
 use muster_host::runtime::{DropOn, limits, spawn_blocking};
 use muster_proto::machine::StoreEvent;
+use muster_proto::sync::Locked as _;
 use muster_proto::{Digest, Peer};
 use muster_store::content::{Availability, FileUse, HashTree};
 use muster_store::{ContentError, ContentStore, FetchClaim, HostShare, ShareResult};
@@ -245,7 +246,7 @@ impl StoreHandle {
         let store = Arc::clone(&self.store);
         let partial = self.threads.open(move || store.open_partial(tree).map(Arc::new)).await?;
         let incoming = Arc::new(IncomingParts::new(partial));
-        let mut incoming_parts = lock(&self.incoming_parts);
+        let mut incoming_parts = self.incoming_parts.locked();
         incoming_parts.retain(|_, incoming| incoming.strong_count() > 0);
         incoming_parts.insert(tree.digest, Arc::downgrade(&incoming));
         Ok(incoming)
@@ -257,7 +258,7 @@ impl StoreHandle {
     }
 
     fn find_incoming(&self, digest: Digest) -> Option<Arc<IncomingParts>> {
-        lock(&self.incoming_parts).get(&digest)?.upgrade()
+        self.incoming_parts.locked().get(&digest)?.upgrade()
     }
 
     /// Publishes a large file, making it visible in the store, once all its parts have arrived.
@@ -268,7 +269,7 @@ impl StoreHandle {
         let digest = incoming.partial().tree().digest;
         let published = self.request(|answer| Job::Publish(Arc::clone(incoming), answer));
         published.await??;
-        lock(&self.incoming_parts).remove(&digest);
+        self.incoming_parts.locked().remove(&digest);
         if self.is_worker {
             // Make sure that the file is marked as verified, so that tasks and other stores on the
             // host need not hash it.
@@ -288,7 +289,7 @@ impl StoreHandle {
     /// Removes a partial file after a disk error, to free its space. Resuming it would be unsafe
     /// anyway, because a network file system may have lost parts that we recorded as written.
     pub(super) async fn discard_parts(&self, digest: Digest) {
-        lock(&self.incoming_parts).remove(&digest);
+        self.incoming_parts.locked().remove(&digest);
         let store = Arc::clone(&self.store);
         if let Err(error) = self.threads.run(move || Ok(store.remove_partial(digest)?)).await {
             tracing::warn!(%digest, why = %error, "a partial file could not be removed");
@@ -380,7 +381,7 @@ impl StoreHandle {
         let (answer, answer_receiver) = oneshot::channel();
         let peer = peer.clone();
         let register = || {
-            let mut missing = lock(&self.events.missing);
+            let mut missing = self.events.missing.locked();
             let waiting = missing.entry(digest).or_default();
             waiting.push(WaitingPeer { peer, answer });
         };
@@ -392,13 +393,15 @@ impl StoreHandle {
 
     /// Reports that the first bytes of a large file have arrived and can be served.
     pub(super) fn report_started(&self, digest: Digest) {
-        lock(&self.events.started).insert(digest);
+        self.events.started.locked().insert(digest);
         self.events.changed.notify_one();
     }
 
     /// Reports that a user is about to submit tasks that use these files.
     pub(super) fn report_announced(&self, digests: &[Digest], connection_number: u64) {
-        lock(&self.events.announced)
+        self.events
+            .announced
+            .locked()
             .extend(digests.iter().map(|digest| (*digest, connection_number)));
         self.events.changed.notify_one();
     }
@@ -406,7 +409,7 @@ impl StoreHandle {
     /// Returns the files that users have announced since the last call, each with the number of the
     /// user's connection.
     pub fn take_announced(&self) -> BTreeSet<(Digest, u64)> {
-        std::mem::take(&mut lock(&self.events.announced))
+        std::mem::take(&mut self.events.announced.locked())
     }
 
     /// Returns the underlying content store.
@@ -421,7 +424,7 @@ impl StoreHandle {
 
     /// Passes an event to the state machine.
     pub fn report(&self, event: StoreEvent) {
-        lock(&self.events.reported).push(event);
+        self.events.reported.locked().push(event);
         self.events.changed.notify_one();
     }
 
@@ -432,7 +435,7 @@ impl StoreHandle {
 
     /// Returns the events that were reported since the last call.
     pub fn take_reported(&self) -> Vec<StoreEvent> {
-        std::mem::take(&mut lock(&self.events.reported))
+        std::mem::take(&mut self.events.reported.locked())
     }
 
     /// Waits until there is an event of any kind; cancel safe.
@@ -442,13 +445,13 @@ impl StoreHandle {
 
     /// Returns the large files that have started to arrive since the last call.
     pub fn take_started(&self) -> BTreeSet<Digest> {
-        std::mem::take(&mut lock(&self.events.started))
+        std::mem::take(&mut self.events.started.locked())
     }
 
     /// Returns the missing files that were requested since the last call, with the peers that are
     /// waiting to hear whether each file will arrive.
     pub fn take_missing(&self) -> BTreeMap<Digest, Vec<WaitingPeer>> {
-        std::mem::take(&mut lock(&self.events.missing))
+        std::mem::take(&mut self.events.missing.locked())
     }
 
     /// Opens files from the start of `digests`: at least one file, and up to about `bytes` bytes.
@@ -517,11 +520,6 @@ pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     spawn_blocking(work).await.map_err(io::Error::other)?
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // The protected values change in one step, so a poisoned lock is still consistent.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Another process's claim to fetch a file is ignored if it has not been renewed for this long.

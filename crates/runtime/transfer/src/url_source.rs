@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::ops::Range;
 use std::process::ChildStdout;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use muster_host::tasks::BoxFuture;
 use muster_proto::limits::URL_BYTES_MAX;
 use muster_proto::machine::FetchResult;
+use muster_proto::sync::Locked as _;
 use muster_proto::wire::bulk::{
     BulkRequest, GROUP_BYTES, PROOF_BYTES_MAX, PROOF_GROUPS_MAX, decode_source_url,
 };
@@ -48,17 +49,17 @@ enum DownloadState {
 
 impl UrlSources {
     pub(super) fn put(&self, digest: Digest, source_url: SourceUrl) {
-        insert_bounded(&mut lock(&self.urls), digest, source_url);
+        insert_bounded(&mut self.urls.locked(), digest, source_url);
     }
 
     pub(super) fn get(&self, digest: Digest) -> Option<SourceUrl> {
-        lock(&self.urls).get(&digest).cloned()
+        self.urls.locked().get(&digest).cloned()
     }
 
     /// Registers a download. Returns the existing state as an error if a download of this file is
     /// running or has failed.
     fn begin(&self, digest: Digest) -> Result<DownloadGuard<'_>, DownloadState> {
-        let mut states = lock(&self.states);
+        let mut states = self.states.locked();
         match states.get(&digest) {
             Some(state) => Err(*state),
             None => {
@@ -78,7 +79,7 @@ struct DownloadGuard<'a> {
 
 impl Drop for DownloadGuard<'_> {
     fn drop(&mut self) {
-        let mut states = lock(&self.url_sources.states);
+        let mut states = self.url_sources.states.locked();
         states.remove(&self.digest);
         if self.has_failed {
             insert_bounded(&mut states, self.digest, DownloadState::Failed);
@@ -91,11 +92,6 @@ fn insert_bounded<T>(map: &mut BTreeMap<Digest, T>, digest: Digest, value: T) {
         map.clear();
     }
     map.insert(digest, value);
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // An entry changes in one step, so a poisoned lock is still consistent.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Asks `master` for the file's URL, and downloads the missing parts from there. Returns `None` if

@@ -1,9 +1,9 @@
 //! Exponential back-off with jitter, for dialling a peer repeatedly.
 
-use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use muster_host::random_number;
 use muster_proto::Role;
 
 use crate::endpoint::{
@@ -47,7 +47,7 @@ impl Backoff {
         let step = self.step;
         self.step = (step * 2).min(BACKOFF_MAX);
         // Use `RandomState` as a source of jitter, because the standard library seeds it randomly.
-        let random_permille = u32::try_from(RandomState::new().hash_one(0) % 1_000).unwrap_or(0);
+        let random_permille = u32::try_from(random_number() % 1_000).unwrap_or(0);
         step / 2 + step * random_permille / 2_000
     }
 }

@@ -1,10 +1,11 @@
 //! The outgoing frames of one link, and the task that sends them.
 
 use std::mem;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use muster_proto::limits::LINK_QUEUE_BYTES_MAX;
+use muster_proto::sync::Locked as _;
 use muster_proto::wire::{CloseCode, Frame};
 use quinn::SendStream;
 use tokio::sync::{Notify, watch};
@@ -109,7 +110,7 @@ impl LinkOutbox {
 
     fn with_state<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         // Ignore poisoning, because a panic cannot leave the state half updated.
-        change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.state.locked())
     }
 }
 

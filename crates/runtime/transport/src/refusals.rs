@@ -5,10 +5,11 @@
 //! table to its clients, and a master lists those entries too.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use muster_host::clock::Clock;
 use muster_proto::reason::ReleaseMismatch;
+use muster_proto::sync::Locked as _;
 use muster_proto::{Peer, Role, Span, Time};
 
 /// The recent refusals of one process.
@@ -28,30 +29,26 @@ impl Refusals {
     /// Returns the peers that this process or its catalog has refused, and that may still be
     /// trying. Workers come last, because there may be many.
     pub fn list(&self) -> Vec<ReleaseMismatch> {
-        self.lock().list(self.clock.now())
+        self.table.locked().list(self.clock.now())
     }
 
     /// Records a refusal, and returns whether the peer is new to the table.
     pub(crate) fn record(&self, mismatch: &ReleaseMismatch) -> bool {
-        self.lock().record(self.clock.now(), mismatch)
+        self.table.locked().record(self.clock.now(), mismatch)
     }
 
     /// Forgets a daemon that has connected with the right wire version.
     pub(crate) fn forget(&self, peer: &Peer) {
-        let mut table = self.lock();
+        let mut table = self.table.locked();
         table.own.remove(peer);
         table.of_catalog.retain(|mismatch| mismatch.peer != *peer);
     }
 
     /// Replaces the refusals that a catalog replica has reported.
     pub(crate) fn set_catalog_report(&self, report: Vec<ReleaseMismatch>) {
-        let mut table = self.lock();
+        let mut table = self.table.locked();
         table.of_catalog = report;
         table.reported_at = self.clock.now();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, RefusalTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -10,11 +10,12 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 use std::{fmt, io};
 
 use muster_proto::Peer;
+use muster_proto::sync::Locked as _;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -283,7 +284,7 @@ fn placeholder_at(address: SocketAddr) -> Option<Placeholder> {
 
 fn placeholders() -> MutexGuard<'static, Vec<Placeholder>> {
     static PLACEHOLDERS: Mutex<Vec<Placeholder>> = Mutex::new(Vec::new());
-    PLACEHOLDERS.lock().unwrap_or_else(PoisonError::into_inner)
+    PLACEHOLDERS.locked()
 }
 
 static RELAY: OnceLock<Relay> = OnceLock::new();

@@ -13,6 +13,7 @@ use muster_proto::counted::{Counted, CountedWorker};
 use muster_proto::fit::{WorkerLimits, usable_time};
 use muster_proto::nodes::OWNED_JOB_IDLE_MAX;
 use muster_proto::rng::Rng;
+use muster_proto::rng::to_unit_interval;
 use muster_proto::wire::WaitingTasks;
 use muster_proto::{Resources, Span, Time};
 
@@ -259,7 +260,7 @@ impl OnDemandPool {
     }
 
     fn draw_chance(&mut self, chance: f64) -> bool {
-        chance > 0.0 && super::draws::draw_unit(&mut self.rng) < chance
+        chance > 0.0 && to_unit_interval(self.rng.next()) < chance
     }
 
     /// Returns a breakdown of the time that the pool's jobs have used.

@@ -13,12 +13,13 @@ use muster_pool::JobTime;
 use muster_proto::counted::Counted;
 use muster_proto::fit::usable_time;
 use muster_proto::limits::BATCH_MAX;
+use muster_proto::rng::to_unit_interval;
 use muster_proto::{Peer, Resources, Role, Span, Time};
 
 use crate::actor::{ActorId, ActorSpec};
 use crate::event_queue::EventQueue;
 use crate::role_machine::{RoleConfig, RoleMachine};
-use crate::run::draws::{draw_speed, draw_unit};
+use crate::run::draws::draw_speed;
 use crate::run::kept_pool::{OnDemandPool, PilotState};
 use crate::run::metrics::{LossCause, RunMetrics};
 use crate::scenario::{HostTimes, PoolSpec, Scenario};
@@ -164,7 +165,7 @@ impl Pools {
     ) {
         let machine_speeds: Vec<f64> = (0..spec.machines)
             .filter_map(|_| {
-                let is_available = draw_unit(&mut rng) >= spec.unavailable_share;
+                let is_available = to_unit_interval(rng.next()) >= spec.unavailable_share;
                 let speed = draw_speed(spec, &mut rng);
                 is_available.then_some(speed)
             })

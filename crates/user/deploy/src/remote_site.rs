@@ -19,14 +19,13 @@ pub(crate) mod ssh_log;
 mod supervision;
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::path::PathBuf;
-use std::{fs, io};
 
 use clap::Subcommand;
 use muster_node::daemon::DaemonError;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_report::escape::escape_control;
-use muster_session::FileError;
 use muster_study::dirs;
 use serde::{Deserialize, Serialize};
 
@@ -167,17 +166,6 @@ impl Diagnostic for SiteError {
             | SiteError::CannotRun(_) => ExitCode::Failed,
         }
     }
-}
-
-/// Returns a random number, for ports and probes.
-fn random() -> u64 {
-    use std::hash::{BuildHasher as _, RandomState};
-
-    RandomState::new().hash_one(())
-}
-
-fn stdout_error(source: io::Error) -> FileError {
-    FileError::new("standard output", source)
 }
 
 const RECORDS_DIR: &str = "added-sites";

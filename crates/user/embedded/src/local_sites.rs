@@ -11,6 +11,8 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use muster_proto::sync::Locked as _;
+
 /// Describes the sites to start.
 #[derive(Debug)]
 pub struct LocalSitesPlan {
@@ -96,7 +98,7 @@ impl LocalSites {
     }
 
     fn shut_down(&mut self, stop_mode: StopMode) {
-        let mut state = self.control.lock();
+        let mut state = self.control.state.locked();
         state.stop_mode.get_or_insert(stop_mode);
         if let Some(mut stdin) = state.stdin.take() {
             let request: &[u8] = match stop_mode {
@@ -124,16 +126,11 @@ impl Drop for LocalSites {
 }
 
 impl Control {
-    fn lock(&self) -> std::sync::MutexGuard<'_, ControlState> {
-        // Ignore poisoning, because the state is consistent after every statement.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits up to `timeout`, and returns whether a stop was requested.
     fn wait_for_stop(&self, timeout: Duration) -> bool {
         let wait_result = self
             .changed
-            .wait_timeout_while(self.lock(), timeout, |state| state.stop_mode.is_none());
+            .wait_timeout_while(self.state.locked(), timeout, |state| state.stop_mode.is_none());
         wait_result.unwrap_or_else(PoisonError::into_inner).0.stop_mode.is_some()
     }
 }
@@ -196,7 +193,7 @@ fn start_process(plan: &LocalSitesPlan, control: &Control) -> io::Result<Child> 
     };
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = command.stderr(log).spawn()?;
-    let mut state = control.lock();
+    let mut state = control.state.locked();
     if state.stop_mode.is_none() {
         state.stdin = child.stdin.take();
     }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use muster_plan::library::{CheckedOptions, NewTask};
+use muster_proto::sync::Locked as _;
 use muster_session::queue::{CallError, QueueHandle, QueueParts, RemoteMaster};
 use muster_session::scratch::Scratch;
 
@@ -140,7 +141,7 @@ impl OwningQueue {
 
     fn lock_open(&self) -> Result<MutexGuard<'_, Option<OpenQueue>>, CallError> {
         self.check_not_forked()?;
-        Ok(self.open.lock().unwrap_or_else(PoisonError::into_inner))
+        Ok(self.open.locked())
     }
 }
 

@@ -12,17 +12,18 @@ mod local_entries;
 mod missing_names;
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 
 use muster_proto::RelPath;
+use muster_proto::os_text::local_path;
+use muster_proto::os_text::printable;
+use muster_proto::sync::Locked as _;
 use muster_store::glob::ExcludedPaths;
-use muster_study::paths::local_path;
 use muster_study::sent_files::SentFiles;
 
 use crate::arguments::{CommandPattern, CommandWord, Row};
 use crate::input_pattern::is_input_pattern;
 use crate::sandbox_name::{outside_relative_name, sandbox_name_of};
-use crate::syntax::printable;
 
 pub use declared_outputs::DeclaredOutputs;
 pub use listings::Listings;
@@ -155,7 +156,7 @@ impl CommandFiles {
 
     /// Returns the warnings added since the last call.
     pub fn take_warnings(&self) -> Vec<String> {
-        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warnings = self.warnings.locked();
         std::mem::take(&mut warnings.pending)
     }
 
@@ -165,7 +166,7 @@ impl CommandFiles {
 
     /// Adds a warning, unless it is a duplicate.
     pub(crate) fn warn(&self, warning: String) {
-        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warnings = self.warnings.locked();
         if warnings.seen.len() < WARNINGS_MAX && warnings.seen.insert(warning.clone()) {
             warnings.pending.push(warning);
         }

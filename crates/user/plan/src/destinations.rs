@@ -5,10 +5,11 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use muster_proto::os_text::local_path;
+use muster_proto::path::split_name;
 use muster_proto::task::OutputLocation;
 use muster_proto::{RelPath, os_text};
 use muster_store::glob::{PathPattern, SEARCH_STEPS_MAX, SearchError, is_pattern};
-use muster_study::paths::local_path;
 
 /// Where the outputs of one task go.
 #[derive(Clone, Debug)]
@@ -114,7 +115,7 @@ impl OutputDestination {
             }
             // A name such as `run[1]/x` looks like a pattern but may have matched literally. It is
             // then handled as a plain name below.
-            let (dir, file_name) = split_path(&self.name);
+            let (dir, file_name) = split_name(&self.name);
             if is_pattern(file_name) || self.strip_name(name).is_none() {
                 return Some(path.join(relative_to(dir).or_else(|| relative_to(&base))?));
             }
@@ -133,11 +134,6 @@ impl OutputDestination {
         }
         rest.strip_prefix('/')
     }
-}
-
-/// Splits a name into its directory, which may be empty, and its last component.
-fn split_path(name: &str) -> (&str, &str) {
-    name.rsplit_once('/').unwrap_or(("", name))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::fs::{self, Metadata};
 use std::os::unix::ffi::OsStrExt as _;
 
 use muster_proto::os_text;
-use muster_study::paths::local_path;
+use muster_proto::os_text::local_path;
 
 /// Lists a directory recursively, each directory before its contents. Does not follow symbolic
 /// links, and skips paths for which `should_include` returns false.

@@ -33,6 +33,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use muster_proto::os_text::local_path;
+use muster_proto::sync::Locked as _;
 use muster_proto::task::{
     Argv, Command, FileRef, InPlace, InputFile, OutputFile, OutputLocation, ReturnWhen, TaskBody,
     Template, WHOLE_DIRECTORY,
@@ -41,7 +43,6 @@ use muster_proto::task_set::TaskSet;
 use muster_proto::{Digest, Resources, SourceUrl, os_text};
 use muster_store::glob::{ExcludedPaths, is_pattern};
 use muster_study::dependency::TaskDependency;
-use muster_study::paths::local_path;
 use muster_study::records::deliveries::Deliveries;
 use rustix::fs::Access;
 
@@ -615,7 +616,7 @@ impl Ensemble {
         let mut inputs = self.local_inputs(sandbox_files, &predecessor_files, input_files)?;
         // Drop inputs that the template already provides, because an argument may name a shared
         // file.
-        let template_inputs = self.shared_inputs.lock().unwrap_or_else(PoisonError::into_inner);
+        let template_inputs = self.shared_inputs.locked();
         inputs.retain(|input| !template_inputs.contains(input));
         drop(template_inputs);
         Ok(TaskBody {

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use muster_proto::limits::SANDBOX_FILES_MAX;
 use muster_proto::os_text;
+use muster_proto::os_text::local_path;
 use muster_store::glob::{PathPattern, SEARCH_STEPS_MAX, SearchError, is_pattern};
-use muster_study::paths::local_path;
 
 /// Whether `text` is a pattern. An existing file with exactly this name takes precedence.
 pub fn is_input_pattern(text: &str) -> bool {

@@ -1,7 +1,6 @@
 //! Formats options, names and lists for messages, in the syntax of each front end.
 
-use muster_proto::os_text;
-use muster_proto::text::escape::escape_control;
+use muster_proto::os_text::printable;
 
 /// The syntax in which notes suggest options.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,11 +20,6 @@ impl Syntax {
             Syntax::Python => ["in_place=True", "sandbox=True", r#"input=".""#],
         }
     }
-}
-
-/// Escapes text from a user or task for display.
-pub fn printable(text: &str) -> String {
-    escape_control(&os_text::display(text))
 }
 
 /// Joins the first few names with commas, and adds `...` if there are more.

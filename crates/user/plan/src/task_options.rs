@@ -17,11 +17,11 @@ pub mod values;
 use muster_proto::allocation::AllocationMode;
 use muster_proto::counted::Counted;
 use muster_proto::limits::NAME_BYTES_MAX;
+use muster_proto::os_text::local_path;
 use muster_proto::task::{
     Algorithm, ExportedVariables, InPlace, OutputLocation, OutputNeed, Policy, ReturnWhen, Template,
 };
 use muster_proto::{Resources, Span, os_text};
-use muster_study::paths::local_path;
 
 use crate::arguments::Shell;
 
@@ -390,7 +390,7 @@ impl TaskOptions {
 
 /// Makes an absolute pattern inside the current directory relative, to match input paths.
 fn relative_pattern(pattern: &str) -> String {
-    let current_dir = muster_study::paths::text_of(std::env::current_dir().unwrap_or_default());
+    let current_dir = muster_proto::os_text::text_of(std::env::current_dir().unwrap_or_default());
     pattern
         .strip_prefix(&format!("{current_dir}/"))
         .map_or_else(|| pattern.to_owned(), |rest| format!("./{rest}"))

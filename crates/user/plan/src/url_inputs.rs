@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
 use muster_proto::SourceUrl;
+use muster_proto::sync::Locked as _;
 use muster_proto::task::FileRef;
 use muster_store::DiskHashCache;
 use muster_transfer::curl::{Curl, is_transient};
@@ -46,7 +47,7 @@ impl UrlInputs {
     /// Fails if `curl` fails, or the file cannot be written.
     pub fn fetch(&self, url: &str) -> io::Result<FetchedFile> {
         // The lock is held while fetching, so that concurrent callers fetch a URL once.
-        let mut fetched = lock(&self.fetched);
+        let mut fetched = self.fetched.locked();
         if let Some(cached) = fetched.get(url) {
             return Ok(cached.clone());
         }
@@ -55,7 +56,7 @@ impl UrlInputs {
         let (digest, bytes) = DiskHashCache::default().hash(&path)?;
         let file = FileRef { digest, bytes };
         if let Some(source_url) = SourceUrl::new(url) {
-            lock(&self.source_urls).push((file, source_url));
+            self.source_urls.locked().push((file, source_url));
         }
         let fetched_file = FetchedFile { path, file };
         fetched.insert(url.to_owned(), fetched_file.clone());
@@ -65,13 +66,13 @@ impl UrlInputs {
     /// Returns the URLs fetched since the last call. Only URLs from which sites may download
     /// directly are included.
     pub fn take_source_urls(&self) -> Vec<(FileRef, SourceUrl)> {
-        std::mem::take(&mut lock(&self.source_urls))
+        std::mem::take(&mut self.source_urls.locked())
     }
 }
 
 impl Drop for UrlInputs {
     fn drop(&mut self) {
-        for fetched in lock(&self.fetched).values() {
+        for fetched in self.fetched.locked().values() {
             // Ignore errors. A leftover file is removed with the directory, or by the next
             // `UrlInputs::new`.
             drop(fs::remove_file(&fetched.path));
@@ -103,9 +104,4 @@ pub fn parse_url(text: &str) -> Option<&str> {
     let (scheme, _) = text.split_once("://")?;
     let is_scheme = !scheme.is_empty() && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric());
     is_scheme.then_some(text)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Ignore poisoning: entries are added in one step, so the data is always consistent.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

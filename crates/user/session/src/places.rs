@@ -18,10 +18,11 @@ use std::io;
 use std::os::fd::BorrowedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use muster_host::clock::wall_ms;
 use muster_proto::outcome::OutputModes;
+use muster_proto::sync::Locked as _;
 use muster_proto::task::{FileAttributes, FileRef};
 use muster_proto::task_set::TaskRange;
 use muster_proto::{Digest, RelPath, TaskId};
@@ -202,7 +203,7 @@ impl ResultPlaces {
 
     /// Sets the origins of the tasks in the next batch of downloads.
     pub fn set_origins(&self, origins: HashMap<TaskId, Arc<TaskOrigin>>) {
-        let mut state = self.lock();
+        let mut state = self.inner.locked();
         for (task, origin) in origins.iter().filter(|(_, one)| !one.source.predecessors.is_empty())
         {
             state.predecessors.insert(*task, origin.source.predecessors.clone());
@@ -216,19 +217,19 @@ impl ResultPlaces {
 
     /// Removes and returns the paths of a task's results.
     pub fn take_files(&self, task: TaskId) -> TaskFiles {
-        self.lock().files.remove(&task).unwrap_or_default()
+        self.inner.locked().files.remove(&task).unwrap_or_default()
     }
 
     /// Records a directory that a task has returned.
     pub(crate) fn add_directory(&self, task: TaskId, path: PathBuf) {
         let file = PlacedFile { path, digest: 0, bytes: None, requested_path: None };
-        self.lock().files.entry(task).or_default().placed.push(file);
+        self.inner.locked().files.entry(task).or_default().placed.push(file);
     }
 
     /// Records the length of the regular file that has just been renamed to the name that
     /// [`ResultPlaces::choose`] last returned for `task`.
     pub(crate) fn set_last_file_bytes(&self, task: TaskId, bytes: u64) {
-        let mut state = self.lock();
+        let mut state = self.inner.locked();
         if let Some(file) = state.files.get_mut(&task).and_then(|files| files.placed.last_mut()) {
             file.bytes = Some(bytes);
         }
@@ -236,17 +237,17 @@ impl ResultPlaces {
 
     /// Updates the notes for the user.
     pub fn note(&self, change: impl FnOnce(&mut ResultNotes)) {
-        change(&mut self.lock().notes);
+        change(&mut self.inner.locked().notes);
     }
 
     /// Removes and returns the results that could not be written.
     pub fn take_unplaced(&self) -> Vec<UnplacedResult> {
-        std::mem::take(&mut self.lock().notes.unplaced)
+        std::mem::take(&mut self.inner.locked().notes.unplaced)
     }
 
     /// Returns a copy of the notes collected so far.
     pub fn notes(&self) -> ResultNotes {
-        self.lock().notes.clone()
+        self.inner.locked().notes.clone()
     }
 
     /// Chooses the name in `dir` for a result whose requested name is `name`. `path` is the full
@@ -259,7 +260,7 @@ impl ResultPlaces {
         task: TaskId,
         digest: Digest,
     ) -> io::Result<Vec<u8>> {
-        let mut state = self.lock();
+        let mut state = self.inner.locked();
         let Some(origin) = state.origins.get(&task).cloned() else {
             return Ok(name.to_vec());
         };
@@ -291,11 +292,6 @@ impl ResultPlaces {
         }
         state.recent_results.insert(key, written);
         state.apply(verdict, &incoming)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, PlacementState> {
-        // Each change is complete when the lock is released, so a poisoned lock is still consistent.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,20 +1,6 @@
 //! Paths as text, in which [`os_text`] has escaped any bytes that are not UTF-8.
 
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
-use std::path::PathBuf;
-
 use muster_proto::os_text;
-
-/// Decodes `text` into a local path.
-pub fn local_path(text: &str) -> PathBuf {
-    OsString::from_vec(os_text::decode(text).into_owned()).into()
-}
-
-/// Encodes a path or argument for a record.
-pub fn text_of(text: impl AsRef<std::ffi::OsStr>) -> String {
-    os_text::encode(text.as_ref().as_encoded_bytes()).into_owned()
-}
 
 /// Removes `.` components, repeated and trailing slashes, and unnecessary `os_text` escapes.
 pub fn normalize(path: &str) -> String {

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::path::{self, Path, PathBuf};
 
 use muster_proto::diagnostic::CommandError;
+use muster_proto::os_text::text_of;
 
 use crate::digest::short_digest;
-use crate::paths::text_of;
 use crate::{dirs, fingerprint, lines};
 
 /// The recorded and the current fingerprints of one result file's sources.

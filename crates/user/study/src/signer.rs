@@ -11,13 +11,12 @@ use std::sync::Arc;
 
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
+use muster_proto::os_text::local_path;
 use muster_proto::submit::{OutputDir, Signature, SubmitKey};
 use muster_store::FileError;
-use rustix::rand::{GetRandomFlags, getrandom};
 use tempfile::NamedTempFile;
 
 use crate::dirs;
-use crate::paths::local_path;
 
 /// The signing key, which is stored in this computer's state directory.
 #[derive(Clone)]
@@ -111,7 +110,7 @@ pub fn random_key() -> io::Result<SubmitKey> {
 
 fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    getrandom(&mut bytes, GetRandomFlags::empty())?;
+    getrandom::fill(&mut bytes)?;
     Ok(bytes)
 }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_foreman::{ReserveEvent, SpoolEvent};
 use muster_proto::machine::Record;
-use muster_proto::outcome::{AttemptEnd, RunResult};
+use muster_proto::outcome::AttemptEnd;
 use muster_proto::wire::{Ack, Frame};
 use muster_proto::{AttemptId, Span, TaskId, TaskKey};
 
@@ -46,7 +46,7 @@ impl DurabilityChecker {
                     if let AttemptEnd::Ran(ran) = &report.end
                         && ran.is_interrupted()
                     {
-                        self.reported_checkpoints.insert(key, checkpointed_run_time(ran));
+                        self.reported_checkpoints.insert(key, ran.saved_time());
                     } else {
                         self.reported_checkpoints.remove(&key);
                     }
@@ -83,7 +83,7 @@ impl DurabilityChecker {
             Ok(SpoolEvent::Reserve(master, ReserveEvent::Saved(task, attempt_no, saved))) => {
                 self.durable_checkpoints.insert(
                     (foreman, AttemptId::new(master, task, attempt_no)),
-                    checkpointed_run_time(&saved.ran),
+                    saved.ran.saved_time(),
                 );
             }
             _ => {}
@@ -151,8 +151,4 @@ impl DurabilityChecker {
             }
         }
     }
-}
-
-fn checkpointed_run_time(ran: &RunResult) -> Span {
-    ran.checkpoint().map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
 }

@@ -155,9 +155,7 @@ fn read_sets(options: &AllPairsOptions) -> Result<(Sets, CompareFunction), FileE
 
 /// Returns the path of the file that collects result lines until the matrix is complete.
 fn partial_results_path(output: &Path) -> PathBuf {
-    let mut name = output.as_os_str().to_owned();
-    name.push(".lines");
-    name.into()
+    output.with_added_extension("lines")
 }
 
 /// Builds the output matrix from the result lines in `text`. Unlike the table of pairs, the matrix

@@ -32,8 +32,8 @@ use crate::makeflow::{
     BATCH_OPTIONS, Collection, Graph, GraphError, Makeflow, RuleContext, Schedule, StorageError,
 };
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_proto::os_text::local_path;
 use muster_proto::text::escape::escape_control;
-use muster_study::paths::local_path;
 
 use crate::engine::jobs::{LocalJobs, send_interrupts};
 use crate::engine::{Place, Reporter};
@@ -253,9 +253,7 @@ fn invalid(file: &Path, message: &impl ToString) -> MakeflowError {
 
 /// Returns the default path of the log of the workflow in `path`.
 pub fn default_log(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".makeflowlog");
-    name.into()
+    path.with_added_extension("makeflowlog")
 }
 
 /// The maximum number of missing files listed in an error.

@@ -57,7 +57,7 @@ impl SyntaxError {
     /// Creates an error at byte `offset` of `text`.
     pub fn at(text: &str, offset: usize, problem: impl Into<Problem>) -> SyntaxError {
         let Problem { message, is_over_limit } = problem.into();
-        let offset = floor_boundary(text, offset);
+        let offset = text.floor_char_boundary(offset);
         let start = text[..offset].rfind('\n').map_or(0, |end| end + 1);
         let line = text[start..].lines().next().unwrap_or_default();
         let column = text[start..offset].chars().count();
@@ -72,15 +72,6 @@ impl SyntaxError {
             is_over_limit,
         }
     }
-}
-
-/// Returns the last character boundary at or before `at`.
-pub(super) fn floor_boundary(text: &str, at: usize) -> usize {
-    let mut at = at.min(text.len());
-    while !text.is_char_boundary(at) {
-        at -= 1;
-    }
-    at
 }
 
 impl std::error::Error for SyntaxError {}

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::error::floor_boundary;
 use super::expand::{ExpansionBudget, Part, Scope, Word};
 use super::limits::TEXT_BYTES;
 use super::{
@@ -111,7 +110,7 @@ impl<'a> Parser<'a> {
             Some(b'\r') => end - 1,
             _ => end,
         };
-        Some(Part { text: self.text, start, end: floor_boundary(self.text, end) })
+        Some(Part { text: self.text, start, end: self.text.floor_char_boundary(end) })
     }
 
     fn error(&self, offset: usize, message: impl Into<Problem>) -> SyntaxError {

@@ -13,11 +13,12 @@ use muster_proto::catalog::{
 };
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_report::escape::escape_control;
+use muster_session::FileError;
 use muster_transport::catalog::{CatalogClient, CatalogError};
 use serde_json::{Map, Value as Json, json};
 
 use crate::args::{CatalogClientArgs, CatalogReadArgs};
-use crate::output::{item_json, print, stdout_error};
+use crate::output::{item_json, print};
 
 /// Print a setting
 #[derive(Args, Debug)]
@@ -160,7 +161,7 @@ pub fn get(args: &GetArgs) -> Result<ExitCode, CommandError> {
         // Print the value without escaping, because scripts read it as data.
         let mut out = io::stdout().lock();
         let written = out.write_all(bytes).and_then(|()| out.write_all(b"\n"));
-        written.map_err(stdout_error)?;
+        written.map_err(FileError::of_stdout)?;
     } else {
         eprintln!("muster: there is no setting {}", escape_control(&args.key));
     }

@@ -60,7 +60,7 @@ pub fn start(args: &StartArgs) -> Result<(), CommandError> {
         configured_replicas: if args.new {
             Vec::new()
         } else {
-            known_replicas(&args.daemon.keys_dir()?)
+            known_replicas(&args.daemon.keys.dir()?)
         },
         advertise: args.advertise.clone(),
         http: args.http,
@@ -78,7 +78,7 @@ fn known_replicas(keys: &Path) -> Vec<String> {
 /// Returns the replica's site. If `--site` has its default, `home`, and `muster join` has given
 /// this host a catalog certificate, returns the site in that certificate.
 fn replica_site(args: &StartArgs) -> Result<String, CommandError> {
-    let host = joined::host(Some(&args.daemon.keys_dir()?)).filter(|_| args.site == "home");
+    let host = joined::host(Some(&args.daemon.keys.dir()?)).filter(|_| args.site == "home");
     let roles = host.iter().flat_map(|host| host.roles());
     let mut peers = roles.map(|role| role.credentials.peer().clone());
     let catalog_peer = peers.find(|peer| peer.role == muster_proto::Role::Catalog);

@@ -10,9 +10,10 @@ use muster_executor::remove_expired;
 use muster_node::daemon::{STORE_DIR, clean_stopped_foreman};
 use muster_session::scratch::remove_abandoned;
 use muster_store::content::CLEAN_REQUEST_FILE;
+use muster_store::entries;
 use muster_store::{DirLock, FileError, LockError, remove_tree};
 
-use super::places::{DiskPlace, DiskPurpose, entries};
+use super::places::{DiskPlace, DiskPurpose};
 
 /// Cleans every directory in `places`, and returns the errors.
 pub fn clean(places: &[DiskPlace]) -> Vec<FileError> {

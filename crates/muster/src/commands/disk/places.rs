@@ -1,7 +1,6 @@
 //! Finds and describes the directories in which Muster stores this user's files.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use muster_deploy::defaults::KEPT_SANDBOXES;
@@ -10,6 +9,7 @@ use muster_node::daemon::{OWNER_LINK, STORE_DIR, STORES_DIR};
 use muster_node::host;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::peer::Role;
+use muster_store::entries;
 use muster_study::dirs;
 use muster_transport::identity::Credentials;
 use serde::Serialize;
@@ -149,9 +149,4 @@ impl Places {
             self.0.entry(path.clone()).or_insert(DiskPlace { purpose, path, parent_dir });
         }
     }
-}
-
-/// Lists a directory's entries. A missing directory counts as empty.
-pub fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
 }

@@ -87,7 +87,8 @@ impl StreamPaths {
         if io::stdin().is_terminal() {
             return Ok(no_streams);
         }
-        let shared_dir = shared_dir.map(|shared_dir| muster_study::paths::local_path(&shared_dir));
+        let shared_dir =
+            shared_dir.map(|shared_dir| muster_proto::os_text::local_path(&shared_dir));
         let path = shared_dir.as_deref().unwrap_or(scratch).join("stdin");
         let copied = File::create(&path).and_then(|mut file| io::copy(&mut io::stdin(), &mut file));
         let bytes = copied.map_err(|source| FileError::new(&path, source))?;

@@ -6,8 +6,8 @@ use std::{fs, io};
 
 use clap::Args;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::os_text::local_path;
 use muster_session::FileError;
-use muster_study::paths::local_path;
 use muster_workflow::engine::makeflow::{default_log, read_workflow};
 use muster_workflow::makeflow::view::Shape;
 

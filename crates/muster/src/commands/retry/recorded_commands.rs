@@ -10,11 +10,11 @@ use muster_plan::ensemble::{EnsembleSpec, MapSpec};
 use muster_plan::in_place::MarkerLifetime;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::os_text::local_path;
 use muster_session::FileError;
 use muster_session::run::RunPlan;
 use muster_session::run::retry::{Reading, RetryCommand};
 use muster_study::dependency::TaskDependency;
-use muster_study::paths::local_path;
 use muster_study::records::remembered_submits::{RememberedSubmit, SubmitContext};
 use muster_study::records::run_record::RunStart;
 

@@ -6,6 +6,7 @@ use muster_plan::ensemble::Ensemble;
 use muster_plan::task_options::{InheritedVariables, select_variables};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::nodes::WAYS_TO_SPAN_NODES;
+use muster_proto::os_text::local_path;
 use muster_proto::task::Template;
 use muster_proto::text::script::nested_words;
 use muster_report::amounts::counted;
@@ -14,7 +15,6 @@ use muster_session::run::RunPlan;
 use muster_session::run::left_results::DIRECT_DIR;
 use muster_session::scratch::Scratch;
 use muster_session::{Client, MasterUse};
-use muster_study::paths::local_path;
 
 use super::RunArgs;
 use super::all_nodes::{NodeWorkers, NodesError};

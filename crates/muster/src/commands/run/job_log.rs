@@ -118,7 +118,7 @@ impl JobLog {
             "{}\t{worker}\t{:.3}\t{seconds:10.3}\t0\t{stdout_bytes}\t{code}\t{signal}\t{}",
             row.ensemble.number_of(row.position),
             wall_ms() as f64 / 1e3 - seconds,
-            quote_command(&row.ensemble.given_command_of(row.position)),
+            shell_quote(&row.ensemble.given_command_of(row.position)),
         );
     }
 
@@ -130,10 +130,6 @@ impl JobLog {
         let written = self.file.write_all(std::mem::take(&mut self.lines).as_bytes());
         written.map_err(|source| FileError::new(&self.path, source))
     }
-}
-
-fn quote_command(command: &[String]) -> String {
-    shell_quote(command)
 }
 
 /// Returns the exit code and signal to log for a task. Both are 0 only if the task succeeded and
@@ -240,7 +236,7 @@ fn find_logged_outcomes(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BT
     // sandbox.
     let command_spellings = |position| {
         [ensemble.given_command_of(position), ensemble.command_of(position)]
-            .map(|command| quote_command(&command))
+            .map(|command| shell_quote(&command))
     };
     // Log lines whose task number no longer matches their command, by command and logged number.
     let mut renumbered: HashMap<String, BTreeMap<u64, LoggedOutcome>> = HashMap::new();

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 
 use muster_plan::arguments::PlaceholderText;
 use muster_plan::ensemble::Ensemble;
+use muster_proto::os_text::local_path;
 use muster_session::receive::download::TaskStreams;
 use muster_session::{FileError, StreamContents};
 use muster_store::publish::{self, Durability};
-use muster_study::paths::local_path;
 
 /// Writes the `--results` files.
 #[derive(Debug)]

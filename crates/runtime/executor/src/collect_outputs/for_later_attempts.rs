@@ -14,14 +14,13 @@ use std::os::fd::AsFd;
 
 use muster_proto::limits::FILES_PER_TASK_MAX;
 use muster_proto::outcome::ReturnedFile;
+use muster_proto::path::split_name;
 use muster_proto::task::{FileRef, InputKind, OutputFile, OutputLocation, OutputNeed, ReturnWhen};
 use muster_proto::{RelPath, os_text};
 use muster_store::glob::PathPattern;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 
-use super::{
-    Collector, PACKED_BYTES_MAX, SEPARATE_FILES_MAX, attributes_of, split_name, store_failure,
-};
+use super::{Collector, PACKED_BYTES_MAX, SEPARATE_FILES_MAX, attributes_of, store_failure};
 use crate::checkpoint::SavedFiles;
 use crate::message::{ExecutionSpec, ExitReason};
 

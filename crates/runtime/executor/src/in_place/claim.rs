@@ -29,10 +29,10 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::sync::LazyLock;
 
+use muster_host::random_number;
 use muster_proto::{AttemptNo, Span, Time};
 use rustix::fs::{AtFlags, FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
-use rustix::rand::GetRandomFlags;
 
 use super::UserDirectory;
 
@@ -56,9 +56,7 @@ pub(crate) struct Heartbeat {
 
 impl Heartbeat {
     fn start(directory: &UserDirectory, now: Time) -> io::Result<Self> {
-        let mut random = [0; 8];
-        rustix::rand::getrandom(&mut random, GetRandomFlags::empty())?;
-        let name = format!("beat-{:016x}", u64::from_le_bytes(random));
+        let name = format!("beat-{:016x}", random_number());
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let mode = Mode::RUSR | Mode::WUSR;
         let file = File::from(rustix::fs::openat(&directory.marker, &name, flags, mode)?);

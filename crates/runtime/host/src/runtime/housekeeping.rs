@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
 use std::{io, thread};
 
+use muster_proto::sync::Locked as _;
 use muster_proto::{Span, Time};
 use tokio::time::sleep;
 
 use super::stalls::Disk;
-use super::{PerProcess, limits, lock};
+use super::{PerProcess, limits};
 use crate::clock::Clock;
 
 /// The default polling interval.
@@ -52,7 +53,7 @@ pub async fn repeat(disk: Disk, poll: impl FnMut() -> Span + Send + 'static) {
         }
         sleep(limits::RETRY_PAUSE).await;
     };
-    lock(&poller.0.state).added.push(ScheduledPoll {
+    poller.0.state.locked().added.push(ScheduledPoll {
         disk,
         function: Arc::downgrade(&function),
         due: Time(0),
@@ -79,7 +80,7 @@ impl Poller {
 
 impl Drop for Poller {
     fn drop(&mut self) {
-        lock(&self.0.state).is_closed = true;
+        self.0.state.locked().is_closed = true;
         self.0.changed.notify_one();
     }
 }
@@ -92,7 +93,7 @@ impl Schedule {
             let next_due =
                 polls.iter().map(|poll| poll.due).min().unwrap_or(clock.now() + INTERVAL);
             let wait_result = self.changed.wait_timeout_while(
-                lock(&self.state),
+                self.state.locked(),
                 clock.until(next_due),
                 |state| state.added.is_empty() && !state.is_closed,
             );
@@ -114,7 +115,7 @@ impl ScheduledPoll {
         let Some(function) = self.function.upgrade() else {
             return false;
         };
-        let interval = self.disk.watch(|| lock(&function)());
+        let interval = self.disk.watch(|| function.locked()());
         self.due = Time((clock.now().0 + 1).next_multiple_of(interval.0));
         true
     }

@@ -10,9 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use muster_proto::sync::Locked as _;
 use tokio::time::timeout;
 
-use super::{PerProcess, ThreadPool, is_daemon_loop, lock};
+use super::{PerProcess, ThreadPool, is_daemon_loop};
 
 #[derive(Default)]
 struct CachedFile {
@@ -47,7 +48,7 @@ pub fn save<E: std::fmt::Display>(
 /// Later calls return the cached contents and start a background refresh.
 pub fn read(path: &Path) -> Option<String> {
     if is_daemon_loop()
-        && let Some(cached) = lock(&CACHE).get_mut(path)
+        && let Some(cached) = CACHE.locked().get_mut(path)
     {
         let path = path.to_owned();
         cached.is_being_read = cached.is_being_read || pool().try_spawn(move || drop(load(&path)));
@@ -59,7 +60,7 @@ pub fn read(path: &Path) -> Option<String> {
 /// Returns a file's current contents, or its cached contents if the read takes longer than
 /// `DISK_TIMEOUT`.
 pub async fn read_fresh(path: PathBuf) -> Option<String> {
-    let cached_text = lock(&CACHE).get(&path).and_then(|cached| cached.text.clone());
+    let cached_text = CACHE.locked().get(&path).and_then(|cached| cached.text.clone());
     match cached_text {
         Some(cached_text) => run_briefly(move || load(&path)).await.unwrap_or(Some(cached_text)),
         None => pool().run(move || load(&path)).await.ok()?,
@@ -75,7 +76,7 @@ pub async fn run_briefly<T: Send + 'static>(
 
 fn load(path: &Path) -> Option<String> {
     let text = fs::read_to_string(path).ok();
-    lock(&CACHE).insert(path.to_owned(), CachedFile { text: text.clone(), is_being_read: false });
+    CACHE.locked().insert(path.to_owned(), CachedFile { text: text.clone(), is_being_read: false });
     text
 }
 

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use muster_proto::sync::Locked as _;
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 
-use super::lock;
 use crate::clock::wall_ms;
 
 /// Delay before retrying after a thread or file descriptor could not be created.
@@ -64,7 +64,7 @@ pub fn spawn_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static
     loop {
         let work = Arc::clone(&shared);
         match thread::Builder::new()
-            .spawn(move || lock(&work).take().expect("only one thread starts")())
+            .spawn(move || work.locked().take().expect("only one thread starts")())
         {
             Ok(thread) => return thread,
             Err(error) => pause_after(&error),

@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex};
 use muster_proto::Span;
 use muster_proto::limits::DISK_SILENCE_MAX;
 use muster_proto::space::StalledDisk;
+use muster_proto::sync::Locked as _;
 
-use super::lock;
 use crate::clock::Clock;
 
 /// A file system, identified by its device number. Messages refer to the file system by `dir`.
@@ -48,13 +48,14 @@ impl Disk {
 
     /// Returns whether a call on this file system has waited for too long.
     pub fn is_stalled(&self) -> bool {
-        lock(&CALLS)
+        CALLS
+            .locked()
             .values()
             .any(|(disk, started)| disk.device == self.device && age(started) >= DISK_SILENCE_MAX)
     }
 
     fn begin_call(&self) -> CallGuard {
-        let mut calls = lock(&CALLS);
+        let mut calls = CALLS.locked();
         let number = calls.last_key_value().map_or(0, |(last, _)| last + 1);
         calls.insert(number, (self.clone(), Clock::start()));
         CallGuard(number)
@@ -63,7 +64,7 @@ impl Disk {
 
 impl Drop for CallGuard {
     fn drop(&mut self) {
-        lock(&CALLS).remove(&self.0);
+        CALLS.locked().remove(&self.0);
     }
 }
 
@@ -71,7 +72,7 @@ impl Drop for CallGuard {
 pub fn stalled_disks() -> Vec<StalledDisk> {
     let mut by_device = BTreeMap::new();
     for (disk, started) in
-        lock(&CALLS).values().filter(|(_, started)| age(started) >= DISK_SILENCE_MAX)
+        CALLS.locked().values().filter(|(_, started)| age(started) >= DISK_SILENCE_MAX)
     {
         by_device
             .entry(disk.device)

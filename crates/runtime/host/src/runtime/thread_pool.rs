@@ -15,11 +15,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{fmt, io, thread};
 
+use muster_proto::sync::Locked as _;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Sleep, sleep};
 
-use super::{limits, lock};
+use super::limits;
 
 /// Runs jobs in FIFO order. Threads start on demand, and all but one exit when idle.
 #[derive(Clone, Debug)]
@@ -125,7 +126,7 @@ impl ThreadPool {
         let is_busy =
             |state: &mut PoolState| state.threads > 0 && state.running_jobs + state.jobs.len() > 0;
         drop(self.shared().became_idle.wait_timeout_while(
-            lock(&self.shared().state),
+            self.shared().state.locked(),
             limit,
             is_busy,
         ));
@@ -154,14 +155,14 @@ impl ThreadPool {
 impl Shared {
     /// Queues a job, and returns whether the pool has a thread.
     fn push(self: &Arc<Self>, job: Box<dyn FnOnce() + Send>) -> bool {
-        lock(&self.state).jobs.push_back(job);
+        self.state.locked().jobs.push_back(job);
         self.job_queued.notify_one();
         self.grow()
     }
 
     /// Starts a thread if a job needs one, and returns whether the pool has any thread.
     fn grow(self: &Arc<Self>) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.locked();
         if state.threads >= self.threads_max.min(state.running_jobs + state.jobs.len()) {
             return true;
         }
@@ -181,7 +182,7 @@ impl Shared {
     }
 
     fn run_worker_thread(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.locked();
         loop {
             while let Some(job) = state.jobs.pop_front() {
                 state.running_jobs += 1;
@@ -189,7 +190,7 @@ impl Shared {
                 // Keep the thread alive after a panic. The caller notices it because the job's
                 // sender is dropped.
                 catch_unwind(AssertUnwindSafe(job)).ok();
-                state = lock(&self.state);
+                state = self.state.locked();
                 state.running_jobs -= 1;
             }
             if state.running_jobs == 0 {
@@ -216,7 +217,7 @@ impl fmt::Debug for Shared {
 
 impl Drop for PoolOwner {
     fn drop(&mut self) {
-        lock(&self.0.state).is_closed = true;
+        self.0.state.locked().is_closed = true;
         self.0.job_queued.notify_all();
     }
 }
@@ -303,7 +304,7 @@ mod tests {
             let disk = Arc::clone(&disk);
             let ended = Arc::clone(&ended);
             stalled.try_spawn(move || {
-                lock(&disk).recv().ok();
+                disk.locked().recv().ok();
                 *ended.write().unwrap() += 1;
             })
         };
@@ -312,7 +313,7 @@ mod tests {
 
         // Each of the two threads may already have taken one job out of the queue.
         assert!((QUEUED_MAX..=QUEUED_MAX + 2).contains(&accepted));
-        assert_eq!(lock(&stalled.shared().state).threads, 2);
+        assert_eq!(stalled.shared().state.locked().threads, 2);
         assert!(healthy.run(|| panic!("a bug")).await.is_err());
         assert_eq!(healthy.run(|| 7).await.unwrap(), 7);
         drop(resume);

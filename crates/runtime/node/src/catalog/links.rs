@@ -221,9 +221,7 @@ impl ReplicaLinks {
         let measure =
             |(node, ActiveLink { link, .. }): (&NodeId, &ActiveLink)| ReplicaInput::LinkMeasured {
                 node: *node,
-                round_trip: muster_transport::catalog::connection::to_span(
-                    link.link.statistics().rtt,
-                ),
+                round_trip: Span::of(link.link.statistics().rtt),
             };
         self.links.iter().map(measure).collect()
     }

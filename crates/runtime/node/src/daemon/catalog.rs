@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use muster_catalog::{CatalogRecord, CatalogReplica, Config, HaltReason, InitialRole, NewStorage};
 use muster_host::clock::Clock;
+use muster_host::random_number;
 use muster_host::tasks::Tasks;
 use muster_migrate::journal::OpenedJournal;
 use muster_proto::catalog::{
@@ -206,12 +207,12 @@ fn replica_config(credentials: &Credentials, next_lsn: Lsn, role: InitialRole) -
     Config {
         new_storage: NewStorage {
             // Node id 0 is reserved.
-            node: NodeId(state::random_number().max(1)),
+            node: NodeId(random_number().max(1)),
             role,
         },
         peer: credentials.peer().clone(),
-        seed: state::random_number(),
-        process_run: state::random_number(),
+        seed: random_number(),
+        process_run: random_number(),
         last_lsn: Lsn(next_lsn.0 - 1),
         compact_entries: COMPACT_ENTRIES,
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_host::clock::Clock;
+use muster_host::random_number;
 use muster_host::runtime::next_tick;
 use muster_host::tasks::Tasks;
 use muster_proto::catalog::{Item, Key, KeyKind, Revision, Value};
@@ -17,7 +18,7 @@ use muster_worker::RunnerEvent;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use super::{Discovery, state};
+use super::Discovery;
 use crate::catalog::NamePattern;
 use crate::catalog::own_addresses::OwnAddresses;
 use crate::catalog::register::{Claim, keep_registered};
@@ -394,7 +395,7 @@ impl ParentSearch {
 fn choose_weighted<'a>(choices: impl Iterator<Item = (u64, &'a Item)>) -> Option<Item> {
     let choices: Vec<(u64, &Item)> = choices.map(|(weight, item)| (weight.max(1), item)).collect();
     let sum: u64 = choices.iter().map(|(weight, _)| weight).sum();
-    let mut remaining = state::random_number() % sum.max(1);
+    let mut remaining = random_number() % sum.max(1);
     for (weight, item) in &choices {
         match remaining.checked_sub(*weight) {
             Some(rest) => remaining = rest,

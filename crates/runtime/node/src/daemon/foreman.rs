@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use muster_foreman::{Foreman, ForemanConfig, ForemanInput, SiteRules, Spool};
 use muster_host::clock::Clock;
+use muster_host::random_number;
 use muster_host::tasks::Tasks;
 use muster_proto::Role;
 use muster_proto::catalog::Value;
@@ -164,7 +165,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
     let host_share = common.host_share(&store, &credentials);
     let config = ForemanConfig {
         name: credentials.peer().name.clone(),
-        seed: state::random_number(),
+        seed: random_number(),
         cache_bytes_max: options.cache_bytes_max,
         compacted: spool.last_compacted,
         wall: clock.wall_start(),

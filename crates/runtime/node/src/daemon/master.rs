@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use muster_host::clock::{Clock, wall_ms};
 use muster_host::machine::host_name;
+use muster_host::random_number;
 use muster_host::runtime::spawn_blocking;
 use muster_host::runtime::stalls::Disk;
 use muster_master::{DurableState, Master, MasterConfig, MasterEvent};
@@ -394,8 +395,8 @@ async fn master_config(
     recovered: &OpenedJournal<MasterEvent>,
 ) -> Result<MasterConfig, DaemonError> {
     let mut config = MasterConfig {
-        seed: state::random_number(),
-        new_id: MasterId(state::random_number()),
+        seed: random_number(),
+        new_id: MasterId(random_number()),
         logged: event_log.map(EventLog::logged),
         compacted: recovered.last_compacted,
         wall: clock.wall_start(),

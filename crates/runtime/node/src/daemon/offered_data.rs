@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use muster_foreman::{DataRequest, ForemanInput, LocalRequest, WriteRequest};
 use muster_host::tasks::{BoxFuture, Tasks};
+use muster_proto::sync::Locked as _;
 use muster_proto::task::FileRef;
 use muster_proto::wire::{DataUnavailable, DataWritten, WriteFailure};
 use muster_proto::{Digest, RelPath};
@@ -38,7 +39,7 @@ impl LocalEffects<LocalRequest> for ForemanEffects {
             (LocalRequest::DataPaths(files), _) => self.data.shared.add_paths(files),
             (LocalRequest::Write(request), _) => self.data.write(*request),
             (LocalRequest::AbortWrite(request_id), _) => {
-                if let Some(abort) = lock(&self.data.shared.abort_flags).get(&request_id) {
+                if let Some(abort) = self.data.shared.abort_flags.locked().get(&request_id) {
                     abort.store(true, Ordering::Relaxed);
                 }
             }
@@ -114,7 +115,7 @@ impl OfferedData {
         let shared = Arc::clone(&self.shared);
         let inputs = self.inputs.clone();
         let request_id = request.frame.ask;
-        let abort = Arc::clone(lock(&shared.abort_flags).entry(request_id).or_default());
+        let abort = Arc::clone(shared.abort_flags.locked().entry(request_id).or_default());
         self.tasks.spawn("written data", async move {
             // Without `write` and `check`, the request only asks whether writing is permitted, so
             // it needs no path lock.
@@ -136,7 +137,7 @@ impl OfferedData {
                     .flatten()
                     .unwrap_or(Err(WriteFailure::Storage))
             };
-            lock(&shared.abort_flags).remove(&request_id);
+            shared.abort_flags.locked().remove(&request_id);
             inputs.send(ForemanInput::Written(DataWritten { ask: request_id, result })).await.ok();
         });
     }
@@ -145,7 +146,7 @@ impl OfferedData {
 impl Drop for OfferedData {
     fn drop(&mut self) {
         self.shared.is_closed.store(true, Ordering::Relaxed);
-        for abort in lock(&self.shared.abort_flags).values() {
+        for abort in self.shared.abort_flags.locked().values() {
             abort.store(true, Ordering::Relaxed);
         }
     }
@@ -164,7 +165,7 @@ impl SharedData {
     }
 
     fn add_paths(&self, files: Vec<(Digest, RelPath)>) {
-        let [current, previous] = &mut *lock(&self.paths);
+        let [current, previous] = &mut *self.paths.locked();
         current.extend(files.into_iter().filter(|(_, path)| self.storage.offers(path)));
         if current.len() > PATHS_MAX {
             *previous = std::mem::take(current);
@@ -172,7 +173,7 @@ impl SharedData {
     }
 
     fn path_of(&self, digest: Digest) -> Option<RelPath> {
-        lock(&self.paths).iter().find_map(|paths| paths.get(&digest).cloned())
+        self.paths.locked().iter().find_map(|paths| paths.get(&digest).cloned())
     }
 }
 
@@ -185,11 +186,6 @@ impl LocalSource for SharedData {
             }
         })
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Ignore poisoning: every update is a single step, so the data is still consistent.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Number of input paths per generation. It equals the number of tasks that a site can hold at

@@ -1,7 +1,6 @@
 //! Helpers for the files in a daemon's state directory: its identity, journal, owner and last port.
 
 use std::fs;
-use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
@@ -9,6 +8,7 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use muster_host::machine::host_name;
+use muster_host::random_number;
 use muster_migrate::Format;
 use muster_migrate::journal::{OpenedJournal, StoredRecord};
 use muster_proto::limits::NAME_BYTES_MAX;
@@ -163,11 +163,6 @@ pub(super) fn write_atomically(path: &Path, text: &str) -> Result<(), DaemonErro
 /// Writes a small file atomically, and syncs it so that it survives a power cut.
 pub(super) fn write_durably(dir: &Path, name: &str, text: &str) -> io::Result<()> {
     write_bytes(&dir.join(name), Durability::Synced, text)
-}
-
-/// Returns a random number, using the standard library's randomly seeded hasher.
-pub(super) fn random_number() -> u64 {
-    RandomState::new().hash_one(std::process::id())
 }
 
 /// Returns a number that identifies the journal directory's location on disk, based on its inode

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_foreman::{Spool, SpoolEvent};
+use muster_host::random_number;
 use muster_master::{DurableState, MasterEvent};
 use muster_proto::Digest;
 use muster_proto::task::FileRef;
@@ -105,7 +106,7 @@ pub(super) fn relocate_store(
     let name = format!(
         "{}-{:016x}",
         dir.file_name().unwrap_or_default().to_string_lossy(),
-        state::random_number()
+        random_number()
     );
     let target = scratch.join(STORES_DIR).join(name);
     let create_new_store = || {

@@ -2,9 +2,10 @@
 //! second process with the same name.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use muster_proto::Peer;
+use muster_proto::sync::Locked as _;
 use muster_transport::endpoint::Link;
 
 /// The latest control connection of each child, with a generation number that distinguishes it from
@@ -51,7 +52,7 @@ impl ChildLinks {
     }
 
     fn with_links<T>(&self, access: impl FnOnce(&mut BTreeMap<Peer, (u64, Link)>) -> T) -> T {
-        access(&mut self.links.lock().unwrap_or_else(PoisonError::into_inner))
+        access(&mut self.links.locked())
     }
 }
 

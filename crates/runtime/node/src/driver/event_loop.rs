@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use muster_host::clock::Clock;
 use muster_host::tasks::Tasks;
+use muster_proto::Span;
 use muster_proto::limits::{CHILDREN_MAX, INPUTS_PER_TURN_MAX};
 use muster_proto::machine::{
     FetchResult, Gate, Input, Machine, Output, Record, Relation, StoreEvent, StoreRequest, Urgency,
@@ -330,7 +331,7 @@ where
             }
             WakeReason::Shutdown => {
                 self.shutdown.deadline =
-                    Some(self.clock.now() + span((self.shutdown.drain_timeout)(&self.machine)));
+                    Some(self.clock.now() + Span::of((self.shutdown.drain_timeout)(&self.machine)));
                 tracing::info!("shutting down");
                 self.handle(Input::Drain);
             }
@@ -413,7 +414,7 @@ where
                 if is_full {
                     // Pause, because the machine requests the file again at once and the disk would
                     // still be full.
-                    self.disk_full_until = self.clock.now() + span(DISK_FULL_PAUSE);
+                    self.disk_full_until = self.clock.now() + Span::of(DISK_FULL_PAUSE);
                 }
                 for (digest, end) in self.fetch_queue.finish(&batch, results) {
                     self.handle(Input::Fetched { link, digest, end });
@@ -756,13 +757,9 @@ where
             && std::mem::take(&mut self.needs_observation)
         {
             (observer.observe)(&self.machine);
-            self.next_observation = now + span(observer.interval);
+            self.next_observation = now + Span::of(observer.interval);
         }
     }
-}
-
-fn span(duration: Duration) -> muster_proto::Span {
-    muster_proto::Span(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX))
 }
 
 /// Maximum number of links: the limit on children, plus headroom for users and parents.

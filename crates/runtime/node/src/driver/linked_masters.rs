@@ -7,10 +7,11 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use muster_host::clock::Clock;
+use muster_proto::sync::Locked as _;
 use muster_proto::wire::copies::{CopyRequest, Reply};
 use muster_proto::wire::{CloseCode, MasterProcess};
 use muster_proto::{Peer, Role, Time};
@@ -44,7 +45,7 @@ impl LinkedMasters {
 
     /// Records which master process is at the other end of `link`.
     pub fn record_process(&self, link: &Link, identity: MasterProcess) {
-        let mut known = self.lock();
+        let mut known = self.known.locked();
         let previous =
             known.get(link.peer()).filter(|known| known.identity.process == identity.process);
         let since = previous.map_or_else(|| self.clock.now(), |known| known.first_connected_at);
@@ -56,7 +57,7 @@ impl LinkedMasters {
 
     /// Records that the link to `peer` has closed.
     pub fn disconnect(&self, peer: &Peer) {
-        if let Some(known) = self.lock().get_mut(peer) {
+        if let Some(known) = self.known.locked().get_mut(peer) {
             known.link = None;
         }
     }
@@ -84,7 +85,7 @@ impl LinkedMasters {
         // Wait until the connected master has identified its process, which a new link may not have
         // done yet.
         let (current_link, known) = loop {
-            let known = self.lock().get(peer).cloned();
+            let known = self.known.locked().get(peer).cloned();
             match known.and_then(|known| Some((known.link.clone()?, known))) {
                 Some(found) => break found,
                 None => sleep(POLL_INTERVAL).await,
@@ -104,10 +105,6 @@ impl LinkedMasters {
             Ordering::Equal => {}
         }
         Some(())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Peer, KnownMaster>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use muster_proto::machine::Record;
 use muster_proto::reason::NoteKind;
+use muster_proto::sync::Locked as _;
 use muster_proto::wire::{StandbyState, StandbyStatus, StatusReply};
 use muster_proto::{Digest, Epoch, Lsn, Peer, Role, Span, Time};
 use muster_standby::Backlog;
@@ -148,7 +149,7 @@ impl MirrorFeed {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, FeedState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 
     /// Changes the state, and wakes the event loop.

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::{fs, thread};
 
 use muster_host::clock::wall_ms;
@@ -23,6 +23,7 @@ use muster_pool::{
 };
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::sync::Locked as _;
 use muster_proto::wire::Pools;
 use muster_store::{DirLock, FileError, create_private};
 use muster_transport::catalog::addresses::{addresses_for_nodes, same_host_address};
@@ -119,7 +120,7 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, should_stop: i
         pace.pause();
     };
     let site_state = SharedSite::default();
-    lock(&site_state).pace = Arc::clone(&pace);
+    site_state.locked().pace = Arc::clone(&pace);
     let mut pool_threads: BTreeMap<PathBuf, thread::JoinHandle<()>> = BTreeMap::new();
     let Ok(runtime) = runtime() else {
         return tracing::error!("pools start no workers: cannot create an async runtime");
@@ -142,13 +143,13 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, should_stop: i
         if !pool_threads.is_empty() || had_pools {
             let rules = parent.pools.parent().map(RulesFile::read);
             if let Some(Ok(rules)) = rules {
-                lock(&site_state).jobs_max = rules.jobs;
+                site_state.locked().jobs_max = rules.jobs;
             }
             if backoff.is_due() {
                 backoff.record(runtime.block_on(update(parent, &site_state, &mut link)));
             }
         }
-        if link.pace().is_some() && lock(&site_state).is_idle() {
+        if link.pace().is_some() && site_state.locked().is_idle() {
             pace.record_idle_round();
         } else {
             pace.wake();
@@ -163,10 +164,10 @@ async fn update(
     site_state: &SharedSite,
     link: &mut impl ParentLink,
 ) -> Result<(), CommandError> {
-    let spare_capacity = lock(site_state).spare_workers(wall_ms());
-    let pools = lock(site_state).summaries(wall_ms(), &parent.site);
+    let spare_capacity = site_state.locked().spare_workers(wall_ms());
+    let pools = site_state.locked().summaries(wall_ms(), &parent.site);
     let answer = link.ask(parent, spare_capacity, pools).await?;
-    lock(site_state).update(&parent.site, answer);
+    site_state.locked().update(&parent.site, answer);
     Ok(())
 }
 
@@ -199,10 +200,6 @@ impl RequestBackoff {
     }
 }
 
-fn lock(site_state: &SharedSite) -> MutexGuard<'_, SiteLoad> {
-    site_state.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Manages one pool until it is removed.
 fn manage_pool(parent: &PoolParent, dir: &PoolDir, site_state: &SharedSite) {
     let mut name = String::new();
@@ -213,7 +210,7 @@ fn manage_pool(parent: &PoolParent, dir: &PoolDir, site_state: &SharedSite) {
             tracing::warn!(pool = %dir.path().display(), %error, "cannot manage the pool; trying again")
         }
     }
-    lock(site_state).remove(&name);
+    site_state.locked().remove(&name);
 }
 
 /// Runs a pool's polling rounds. Stores the pool's name in `name`, so that the caller can remove
@@ -228,14 +225,14 @@ fn try_manage_pool(
     pool.restart();
     let mut watch = JobWatch::default();
     let mut saved_ms = 0;
-    let pace = Arc::clone(&lock(site_state).pace);
+    let pace = Arc::clone(&site_state.locked().pace);
     let account_people = muster_transport::keys::account_people(&parent.keys);
     while dir.exists() {
         let definition = Definition { account_people: account_people.clone(), ..dir.definition()? };
         definition.name.clone_into(name);
         let before = pool.clone();
         let now = wall_ms();
-        let plan = lock(site_state).plan(now, &definition, &mut pool);
+        let plan = site_state.locked().plan(now, &definition, &mut pool);
         execute_plan(parent, dir, &definition, &mut pool, &plan)?;
         let events = pool.take_events();
         diagnose_start_failures(dir, &definition, &mut pool, &events);

@@ -1,8 +1,10 @@
 //! Controls how often worker pools poll for waiting tasks and batch jobs. A polling round runs
 //! every second, or less often while the site has neither tasks nor jobs.
 
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex};
 use std::time::Duration;
+
+use muster_proto::sync::Locked as _;
 
 /// The polling rate shared by all of a site's pool threads.
 #[derive(Debug, Default)]
@@ -15,20 +17,20 @@ pub struct Pace {
 impl Pace {
     /// Records a round in which the pools had nothing to do.
     pub(super) fn record_idle_round(&self) {
-        let mut rounds = self.lock();
+        let mut rounds = self.idle_rounds.locked();
         *rounds = rounds.saturating_add(1);
     }
 
     /// Resumes fast polling, for example because tasks are waiting or a pool was changed.
     pub(crate) fn wake(&self) {
-        if std::mem::take(&mut *self.lock()) >= IDLE_ROUNDS_MIN {
+        if std::mem::take(&mut *self.idle_rounds.locked()) >= IDLE_ROUNDS_MIN {
             self.woken.notify_all();
         }
     }
 
     /// Blocks until the next round.
     pub(super) fn pause(&self) {
-        let rounds = self.lock();
+        let rounds = self.idle_rounds.locked();
         let is_idle = *rounds >= IDLE_ROUNDS_MIN;
         let interval = if is_idle { IDLE_INTERVAL } else { INTERVAL };
         // A short pause always runs to its end. A long pause ends early if `wake` is called.
@@ -37,10 +39,6 @@ impl Pace {
                 !is_idle || *rounds >= IDLE_ROUNDS_MIN
             }),
         );
-    }
-
-    fn lock(&self) -> MutexGuard<'_, u32> {
-        self.idle_rounds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

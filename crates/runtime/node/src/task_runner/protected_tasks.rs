@@ -11,6 +11,7 @@ use muster_executor::file_access::FileAccess;
 use muster_host::machine::variable;
 use muster_proto::protection::Protection;
 use muster_proto::task::variables::{PATHS_BEFORE_PROLOG, PROLOG_VARIABLES, SEARCH_PATHS};
+use muster_store::entries;
 
 /// Whose tasks a worker confines, and to which files.
 #[derive(Clone, Debug)]
@@ -122,10 +123,6 @@ impl Software {
             self.add_search_directory(dir);
         }
     }
-}
-
-fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
 /// Returns whether `path` is missing, the home directory, above it, or `~/.local`.

@@ -16,6 +16,7 @@ use muster_host::runtime::ThreadPool;
 use muster_proto::Digest;
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::task::InputFile;
+use muster_store::is_full;
 use muster_transfer::store_handle::{StoreHandle, StoreResult};
 use muster_worker::{ExecutionId, RunnerEvent};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -178,7 +179,7 @@ impl SlotTask {
                     execution: ExecutionId(execution.execution_id),
                     inputs: Vec::new(),
                 };
-                let loss = if is_no_space(&error) { Loss::DiskFull } else { Loss::HostFault };
+                let loss = if is_full(&error) { Loss::DiskFull } else { Loss::HostFault };
                 Ok(self.report_lost(VecDeque::from([assigned]), loss).await)
             }
         }
@@ -326,7 +327,7 @@ impl SlotTask {
             .await
             .unwrap_or(Ok(()))
         {
-            Err(error) if is_no_space(&error) => Loss::DiskFull,
+            Err(error) if is_full(&error) => Loss::DiskFull,
             Err(_) => Loss::HostFault,
             Ok(()) => Loss::WorkerFault,
         }
@@ -362,11 +363,6 @@ impl SlotTask {
         link.stream.set_nonblocking(true)?;
         Ok((UnixStream::from_std(link.stream)?, link.server_generation, link.confinement))
     }
-}
-
-/// Returns whether the disk or the quota is full.
-fn is_no_space(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// Returns all files that an execution reads from the store.

@@ -9,9 +9,10 @@ use std::io;
 use std::path::PathBuf;
 
 use muster_proto::Digest;
+use muster_proto::sync::Locked as _;
 
 use super::segment_format::segment_path;
-use super::{ContentError, ContentStore, lock};
+use super::{ContentError, ContentStore};
 
 /// What a store knows about an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,17 +86,17 @@ impl ContentStore {
             let segment = self.locate(digest).map(|at| segment_path(&self.root, at.segment));
             ReadFault::new(segment.unwrap_or_else(|| self.path(digest)), error)
         });
-        lock(&self.unreadable).insert(digest, fault);
+        self.unreadable.locked().insert(digest, fault);
     }
 
     /// Returns the objects that readers have failed to get, in order.
     pub fn unreadable_objects(&self) -> Vec<Digest> {
-        lock(&self.unreadable).keys().copied().collect()
+        self.unreadable.locked().keys().copied().collect()
     }
 
     /// Returns what cannot be read, with each path once. This call never waits for the disk.
     pub fn read_faults(&self) -> Vec<ReadFault> {
-        let mut faults = Vec::from_iter(lock(&self.unreadable).values().flatten().cloned());
+        let mut faults = Vec::from_iter(self.unreadable.locked().values().flatten().cloned());
         faults.extend(self.directory.fault());
         faults.extend(self.segments.iter().flat_map(|segments| segments.faults()));
         faults.sort_unstable();
@@ -114,7 +115,7 @@ impl ContentStore {
             match self.verify(digest) {
                 Err(ContentError::Disk(error)) => self.note_unreadable(digest, Some(&error)),
                 Ok(false) | Err(_) if self.availability(digest) == Availability::Unreadable => {}
-                Ok(_) | Err(_) => drop(lock(&self.unreadable).remove(&digest)),
+                Ok(_) | Err(_) => drop(self.unreadable.locked().remove(&digest)),
             }
         }
     }

@@ -10,7 +10,8 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::sync::PoisonError;
+
+use muster_proto::sync::Locked as _;
 
 use super::ContentStore;
 use crate::Durability;
@@ -19,8 +20,7 @@ use crate::file_system::write_incompressible;
 impl ContentStore {
     /// Deletes the ballast so that the journal can use its space. Returns whether it existed.
     pub fn release_ballast(&self) -> bool {
-        let mut has_ballast =
-            self.has_journal_ballast.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut has_ballast = self.has_journal_ballast.locked();
         *has_ballast = false;
         fs::remove_file(self.root.join(FILE_NAME)).is_ok()
     }
@@ -28,7 +28,7 @@ impl ContentStore {
     /// Deletes the ballast and runs `work`, which must free more space than it uses. Writers of new
     /// files block until `work` returns.
     pub(super) fn without_ballast<T>(&self, work: impl FnOnce() -> T) -> T {
-        let mut has_ballast = super::lock(&self.has_journal_ballast);
+        let mut has_ballast = self.has_journal_ballast.locked();
         *has_ballast = false;
         fs::remove_file(self.root.join(FILE_NAME)).ok();
         work()
@@ -37,8 +37,7 @@ impl ContentStore {
     /// Recreates the ballast if it is missing. An unsynced store needs none, because it has no
     /// durable journal.
     pub(super) fn restore_ballast(&self) -> io::Result<()> {
-        let mut has_ballast =
-            self.has_journal_ballast.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut has_ballast = self.has_journal_ballast.locked();
         if self.durability == Durability::Synced && !*has_ballast {
             let path = self.root.join(FILE_NAME);
             match File::create_new(&path) {

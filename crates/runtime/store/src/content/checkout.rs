@@ -8,16 +8,15 @@
 
 use crate::publish::close;
 use crate::sparse::SparseWriter;
-use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use muster_proto::Digest;
+use muster_proto::sync::Locked as _;
 use rustix::fs::{FlockOperation, OFlags, flock};
 
 use super::{ContentError, ContentStore, SourceFile, Stamp, parallel_hash};
@@ -190,12 +189,12 @@ impl ContentStore {
             return Ok(());
         }
         let mut source = self.open_source_for(digest, usage)?;
-        let cached_stamp = self.verified().get(&(digest, usage)).copied();
+        let cached_stamp = self.verified.locked().get(&(digest, usage)).copied();
         if source.is_sealed(digest) || cached_stamp == Some(source.stamp) {
             return Ok(());
         }
         let stamp = self.verify_and_seal(&mut source, digest)?;
-        let mut verified = self.verified();
+        let mut verified = self.verified.locked();
         if verified.len() >= VERIFIED_MAX {
             verified.clear();
         }
@@ -205,11 +204,6 @@ impl ContentStore {
             verified.insert((digest, usage), stamp);
         }
         Ok(())
-    }
-
-    fn verified(&self) -> MutexGuard<'_, BTreeMap<(Digest, FileUse), Stamp>> {
-        // The map is updated in one step, so it is consistent even if the lock is poisoned.
-        self.verified.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Creates the executable copy of an object.

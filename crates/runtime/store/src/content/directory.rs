@@ -6,8 +6,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use muster_proto::sync::Locked as _;
+
 use super::availability::ReadFault;
-use super::lock;
 use crate::dirfd::DirFd;
 use crate::private_dir::create_missing;
 
@@ -47,7 +48,7 @@ impl StoreDirectory {
     }
 
     pub fn fault(&self) -> Option<ReadFault> {
-        lock(&self.fault).clone()
+        self.fault.locked().clone()
     }
 
     /// Checks that the directory is there, and creates it if [`IfAbsent`] allows that.
@@ -79,7 +80,7 @@ impl StoreDirectory {
     }
 
     pub fn note_error(&self, error: &io::Error) {
-        *lock(&self.fault) = Some(if error.kind() == io::ErrorKind::NotFound {
+        *self.fault.locked() = Some(if error.kind() == io::ErrorKind::NotFound {
             ReadFault::AbsentDirectory(self.path.clone())
         } else {
             ReadFault::new(self.path.clone(), error)
@@ -91,19 +92,19 @@ impl StoreDirectory {
         match result {
             Ok(()) => {
                 self.reopen();
-                *lock(&self.fault) = None;
+                *self.fault.locked() = None;
             }
             Err(error) => self.note_error(&error),
         }
     }
 
     fn may_create(&self) -> bool {
-        self.if_absent == IfAbsent::Create || lock(&self.handle).as_ref().is_some_and(is_deleted)
+        self.if_absent == IfAbsent::Create || self.handle.locked().as_ref().is_some_and(is_deleted)
     }
 
     fn reopen(&self) {
         if self.if_absent == IfAbsent::Wait {
-            *lock(&self.handle) = File::open(&self.path).ok();
+            *self.handle.locked() = File::open(&self.path).ok();
         }
     }
 }

@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{MutexGuard, PoisonError};
 
 use muster_proto::Digest;
+use muster_proto::sync::Locked as _;
 
 use super::{ContentError, ContentStore, FileUse, Stamp};
 use crate::disk;
@@ -57,7 +57,7 @@ impl ContentStore {
         self.rewrite_failed()?;
         let mut files = self
             .with_stamps(digests.iter().copied().filter(|digest| self.locate(*digest).is_none()));
-        let state = self.sync_state();
+        let state = self.sync_state.locked();
         files.retain(|(digest, stamp)| state.synced_files.get(digest) != Some(stamp));
         Ok(files)
     }
@@ -78,14 +78,14 @@ impl ContentStore {
             paths.iter().filter_map(|path| path.parent()).map(Path::to_owned).collect();
         paths.extend(directories.iter().cloned());
         // A directory may be new, so also sync the directories that lead to it.
-        if !directories.is_subset(&self.sync_state().synced_directories) {
+        if !directories.is_subset(&self.sync_state.locked().synced_directories) {
             paths.extend([self.objects(FileUse::Data), self.root.clone(), self.root.join("..")]);
         }
         let results = in_parallel(&paths, |path| match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             opened => sync(&opened?),
         });
-        let mut state = self.sync_state();
+        let mut state = self.sync_state.locked();
         let failed = files.iter().zip(&results).filter(|(_, result)| result.is_err());
         state.failed.extend(failed.map(|((digest, _), _)| *digest));
         results.into_iter().collect::<io::Result<()>>()?;
@@ -97,7 +97,7 @@ impl ContentStore {
 
     /// Records that these files need no further sync unless their stamps change.
     fn mark_synced(&self, files: Vec<(Digest, Stamp)>) {
-        let mut state = self.sync_state();
+        let mut state = self.sync_state.locked();
         if state.synced_files.len() > SYNCED_MAX {
             state.synced_files.clear();
         }
@@ -106,7 +106,8 @@ impl ContentStore {
 
     /// Makes [`ContentStore::has_intact`] verify each of these files once.
     pub fn distrust(&self, digests: impl IntoIterator<Item = Digest>) {
-        self.sync_state()
+        self.sync_state
+            .locked()
             .distrusted
             .extend(digests.into_iter().filter(|digest| self.locate(*digest).is_none()));
     }
@@ -114,7 +115,7 @@ impl ContentStore {
     /// Returns whether the store has an intact copy of the file, so that it need not be transferred
     /// again. A distrusted file or a small file in a segment is read and verified first.
     pub fn has_intact(&self, digest: Digest) -> bool {
-        let is_distrusted = self.sync_state().distrusted.remove(&digest);
+        let is_distrusted = self.sync_state.locked().distrusted.remove(&digest);
         if is_distrusted || self.locate(digest).is_some() {
             self.verify(digest).unwrap_or(false)
         } else {
@@ -142,20 +143,15 @@ impl ContentStore {
 
     /// Rewrites the files whose sync has failed, or removes them if they are corrupt.
     fn rewrite_failed(&self) -> Result<(), ContentError> {
-        let failed = self.sync_state().failed.clone();
+        let failed = self.sync_state.locked().failed.clone();
         for digest in failed {
             let path = self.path(digest);
             if fs::exists(&path)? && self.verify(digest)? {
                 self.import_as(&path, digest, &|| ())?;
             }
-            self.sync_state().failed.remove(&digest);
+            self.sync_state.locked().failed.remove(&digest);
         }
         Ok(())
-    }
-
-    fn sync_state(&self) -> MutexGuard<'_, SyncState> {
-        // Ignore poisoning, because an interrupted update costs at most a redundant sync.
-        self.sync_state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

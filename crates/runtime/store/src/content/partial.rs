@@ -14,7 +14,7 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use bao_tree::iter::{BaoChunk, ResponseIter};
@@ -22,6 +22,7 @@ use bao_tree::{ChunkNum, ChunkRanges};
 use blake3::Hash;
 use blake3::hazmat::{HasherExt, Mode, merge_subtrees_non_root, merge_subtrees_root};
 use muster_proto::Digest;
+use muster_proto::sync::Locked as _;
 use muster_proto::wire::bulk::GROUP_BYTES;
 use rustix::fs::OFlags;
 
@@ -84,7 +85,7 @@ impl Partial {
 
     /// Returns the missing groups as sorted ranges.
     pub fn missing(&self) -> Vec<Range<u64>> {
-        let missing = ChunkRanges::all() - self.present().clone();
+        let missing = ChunkRanges::all() - self.present.locked().clone();
         let group = |chunk: &ChunkNum| chunk.0 >> GROUP_CHUNKS_LOG;
         // `bounds` is a start and an end, or only a start if the range reaches the end of the file.
         let range = |bounds: &[ChunkNum]| {
@@ -116,8 +117,7 @@ impl Partial {
         mut offset: u64,
         mut slices: &mut [io::IoSlice<'_>],
     ) -> io::Result<()> {
-        let mut last_write_stamp =
-            self.last_write_stamp.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_write_stamp = self.last_write_stamp.locked();
         let is_unmodified =
             last_write_stamp.is_some() && last_write_stamp.take() == stamp_of(&self.contents);
         // Skip leading empty slices.
@@ -141,8 +141,7 @@ impl Partial {
 
     /// Returns whether nobody else has modified the file, so that it need not be hashed again.
     fn is_untouched(&self) -> bool {
-        let last_write_stamp =
-            *self.last_write_stamp.lock().unwrap_or_else(PoisonError::into_inner);
+        let last_write_stamp = *self.last_write_stamp.locked();
         last_write_stamp.is_some()
             && last_write_stamp == stamp_of(&self.contents)
             && self.watch.as_ref().is_some_and(OpenWatch::has_seen_no_opens)
@@ -150,7 +149,7 @@ impl Partial {
 
     /// Returns whether the group that begins with chunk `start` is present.
     pub(super) fn has_group(&self, start: ChunkNum) -> bool {
-        self.present().contains(&start)
+        self.present.locked().contains(&start)
     }
 
     /// Reads the hash pair at byte offset `offset`, if the pair is present.
@@ -166,22 +165,17 @@ impl Partial {
         self.pairs.write_all_at(pairs, offset)
     }
 
-    fn present(&self) -> MutexGuard<'_, ChunkRanges> {
-        // Ranges are added in one step, so a poisoned lock is still consistent.
-        self.present.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records that the group that begins with chunk `start` is present.
     fn mark_present(&self, start: ChunkNum) {
         let group = start.0 >> GROUP_CHUNKS_LOG;
-        *self.present() |= self.tree.chunk_range(&(group..group + 1));
+        *self.present.locked() |= self.tree.chunk_range(&(group..group + 1));
     }
 
     /// Records that `count` groups have been written, starting at chunk `start`.
     pub(super) fn mark_written(&self, start: ChunkNum, count: u64) {
         self.reservation.release(count * GROUP_BYTES);
         let first = start.0 >> GROUP_CHUNKS_LOG;
-        *self.present() |= self.tree.chunk_range(&(first..first + count));
+        *self.present.locked() |= self.tree.chunk_range(&(first..first + count));
     }
 
     pub(super) fn verification_error(&self) -> ContentError {

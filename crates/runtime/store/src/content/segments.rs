@@ -18,10 +18,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use muster_proto::Digest;
+use muster_proto::sync::Locked as _;
 
 use super::availability::ReadFault;
 use super::directory::{StoreDirectory, is_deleted};
-use super::lock;
 use super::segment_format::{
     Access, EntryLocation, HEADER_BYTES, SEGMENT_BYTES, encode_entry, list_segments, open_segment,
     scan, segment_path,
@@ -100,15 +100,15 @@ impl Segments {
 
     /// Reads and verifies the segments that are not loaded yet. This needs no free space.
     pub(super) fn load_all(&self) -> io::Result<()> {
-        let mut appender = lock(&self.appender);
+        let mut appender = self.appender.locked();
         let numbers = list_segments(&self.root)?;
         appender.number = appender.number.max(numbers.last().copied().unwrap_or(0));
         appender.file = None;
-        for (number, segment) in &mut lock(&self.index).segments {
+        for (number, segment) in &mut self.index.locked().segments {
             segment.is_broken |= numbers.binary_search(number).is_err();
         }
         for number in numbers {
-            if !lock(&self.index).segments.contains_key(&number) {
+            if !self.index.locked().segments.contains_key(&number) {
                 self.load(number);
             }
         }
@@ -117,19 +117,19 @@ impl Segments {
 
     /// Loads the segments that could not be read before.
     pub(super) fn retry_unread(&self) {
-        let numbers = Vec::from_iter(lock(&self.index).unread.keys().copied());
+        let numbers = Vec::from_iter(self.index.locked().unread.keys().copied());
         if !numbers.is_empty() && self.directory.check().is_ok() {
             numbers.into_iter().for_each(|number| self.load(number));
         }
     }
 
     pub(super) fn faults(&self) -> Vec<ReadFault> {
-        lock(&self.index).unread.values().cloned().collect()
+        self.index.locked().unread.values().cloned().collect()
     }
 
     fn load(&self, number: u64) {
         let result = self.add_entries(number);
-        let unread = &mut lock(&self.index).unread;
+        let unread = &mut self.index.locked().unread;
         match result {
             Ok(()) => unread.remove(&number),
             Err(error) => {
@@ -148,7 +148,7 @@ impl Segments {
         // They must be durable before a compaction deletes their older copies.
         let is_broken = self.durability == Durability::Synced && disk::sync_data(&file).is_err();
         let scanned = scan(&file, number)?;
-        let mut index = lock(&self.index);
+        let mut index = self.index.locked();
         let segment = index.segments.entry(number).or_default();
         segment.is_broken |= is_broken;
         segment.bytes = bytes;
@@ -170,12 +170,13 @@ impl Segments {
     }
 
     pub(super) fn locate(&self, digest: Digest) -> Option<EntryLocation> {
-        lock(&self.index).entries.get(&digest).copied()
+        self.index.locked().entries.get(&digest).copied()
     }
 
     /// Returns the digest and length of every object.
     pub(super) fn list(&self) -> BTreeMap<Digest, u64> {
-        lock(&self.index)
+        self.index
+            .locked()
             .entries
             .iter()
             .map(|(digest, location)| (*digest, location.length.into()))
@@ -184,14 +185,14 @@ impl Segments {
 
     /// Removes an object from the index, and returns whether it was present.
     pub(super) fn remove(&self, digest: Digest) -> bool {
-        lock(&self.index).remove(digest)
+        self.index.locked().remove(digest)
     }
 
     /// Reads and verifies an object.
     pub(super) fn read(&self, digest: Digest) -> io::Result<Lookup> {
         while let Some(location) = self.locate(digest) {
             let result = self.read_at(digest, location);
-            let mut index = lock(&self.index);
+            let mut index = self.index.locked();
             match result {
                 Ok(Some(contents)) => return Ok(Lookup::Found(contents)),
                 // Retry, because a compaction moved the entry during the read.
@@ -209,7 +210,7 @@ impl Segments {
     /// Appends objects that the caller has verified. After an error, some of them may have been
     /// stored.
     pub(super) fn append(&self, files: &[(Digest, &[u8])]) -> io::Result<()> {
-        let mut appender = lock(&self.appender);
+        let mut appender = self.appender.locked();
         let mut new_files = Vec::new();
         let mut seen = BTreeSet::new();
         for file in files {
@@ -222,7 +223,7 @@ impl Segments {
         let mut rest = &new_files[..];
         while !rest.is_empty() {
             let locations = self.write_entries(&mut appender, rest)?;
-            let mut index = lock(&self.index);
+            let mut index = self.index.locked();
             for ((digest, _), location) in rest.iter().zip(&locations) {
                 index.insert(*digest, *location);
             }
@@ -233,11 +234,11 @@ impl Segments {
 
     /// Syncs the segments that hold any of these objects. After an error, the call may be repeated.
     pub(super) fn make_durable(&self, digests: &BTreeSet<Digest>) -> io::Result<()> {
-        if lock(&self.index).find_unsynced(digests).is_empty() {
+        if self.index.locked().find_unsynced(digests).is_empty() {
             return Ok(());
         }
-        let mut appender = lock(&self.appender);
-        let unsynced = lock(&self.index).find_unsynced(digests);
+        let mut appender = self.appender.locked();
+        let unsynced = self.index.locked().find_unsynced(digests);
         for number in unsynced {
             if self.with_segment(number, |segment| segment.is_broken) {
                 self.move_entries_and_delete(&mut appender, number, compact::SMALL_STEP_BYTES)?;
@@ -308,7 +309,7 @@ impl Segments {
             sync(&File::open(self.root.join(".."))?)?;
         }
         appender.number += 1;
-        lock(&self.index).segments.insert(appender.number, Segment::default());
+        self.index.locked().segments.insert(appender.number, Segment::default());
         self.keep_open(appender.number, &file);
         Ok(Arc::clone(appender.file.insert(file)))
     }
@@ -340,7 +341,7 @@ impl Segments {
 
     /// Returns a segment's descriptor, or `None` if the file is gone.
     fn open(&self, number: u64) -> io::Result<Option<Arc<File>>> {
-        if let Some((_, file)) = lock(&self.open_files).iter().find(|(open, _)| *open == number) {
+        if let Some((_, file)) = self.open_files.locked().iter().find(|(open, _)| *open == number) {
             return Ok(Some(Arc::clone(file)));
         }
         let file = open_segment(&self.root, number, Access::ReadWrite)?.map(Arc::new);
@@ -355,14 +356,14 @@ impl Segments {
     }
 
     fn keep_open(&self, number: u64, file: &Arc<File>) {
-        let mut open_files = lock(&self.open_files);
+        let mut open_files = self.open_files.locked();
         open_files.push_front((number, Arc::clone(file)));
         open_files.truncate(OPEN_FILES_MAX);
     }
 
     /// Reads or changes a segment's state. Returns the default if the segment has been deleted.
     fn with_segment<T: Default>(&self, number: u64, access: impl FnOnce(&mut Segment) -> T) -> T {
-        lock(&self.index).segments.get_mut(&number).map(access).unwrap_or_default()
+        self.index.locked().segments.get_mut(&number).map(access).unwrap_or_default()
     }
 }
 

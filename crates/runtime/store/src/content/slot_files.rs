@@ -10,9 +10,10 @@ use std::path::Path;
 
 use muster_proto::Digest;
 use muster_proto::limits::SMALL_FILE_BYTES_MAX;
+use muster_proto::sync::Locked as _;
 
 use super::segment_format::{Access, EntryLocation, digest_of, list_segments, open_segment, scan};
-use super::{ContentError, ContentStore, SourceFile, lock};
+use super::{ContentError, ContentStore, SourceFile};
 
 #[derive(Debug, Default)]
 pub(super) struct SlotFiles {
@@ -26,7 +27,7 @@ impl ContentStore {
     /// Makes an attempt's small inputs readable, and lets [`adopt`](Self::adopt) keep up to
     /// `output_bytes_max` of small outputs in memory.
     pub fn begin_attempt(&self, inputs: &[(Digest, EntryLocation)], output_bytes_max: u64) {
-        *lock(&self.slot_files) = SlotFiles {
+        *self.slot_files.locked() = SlotFiles {
             inputs: inputs.iter().copied().collect(),
             outputs: BTreeMap::new(),
             free_bytes: output_bytes_max,
@@ -35,7 +36,7 @@ impl ContentStore {
 
     /// Takes the outputs that were kept in memory. The caller must send them to the store's owner.
     pub fn end_attempt(&self) -> Vec<(Digest, Vec<u8>)> {
-        std::mem::take(&mut *lock(&self.slot_files)).outputs.into_iter().collect()
+        std::mem::take(&mut *self.slot_files.locked()).outputs.into_iter().collect()
     }
 
     /// Reads an output into memory, and returns its digest. Returns `None` if the output is not
@@ -44,7 +45,7 @@ impl ContentStore {
         &self,
         source: &SourceFile,
     ) -> Result<Option<Digest>, ContentError> {
-        let mut slot = lock(&self.slot_files);
+        let mut slot = self.slot_files.locked();
         let bytes = source.stamp.size;
         if bytes > SMALL_FILE_BYTES_MAX || bytes >= slot.free_bytes {
             return Ok(None);

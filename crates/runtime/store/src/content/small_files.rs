@@ -15,12 +15,13 @@ use std::sync::atomic::Ordering;
 
 use muster_proto::Digest;
 use muster_proto::limits::SMALL_FILE_BYTES_MAX;
+use muster_proto::sync::Locked as _;
 use rustix::fs::MemfdFlags;
 
 use super::segment_format::{EntryLocation, digest_of};
 use super::segments::{CompactionNeed, Lookup, Segments};
 use super::writer::TempFile;
-use super::{ContentError, ContentStore, FileUse, lock};
+use super::{ContentError, ContentStore, FileUse};
 
 /// How the store's owner writes new small objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,7 +88,7 @@ impl ContentStore {
     pub fn read_small(&self, digest: Digest) -> io::Result<Option<Vec<u8>>> {
         let Some(segments) = &self.segments else {
             // This process is not the store's owner, so it has not loaded the segments.
-            return lock(&self.slot_files).read(&self.root, digest);
+            return self.slot_files.locked().read(&self.root, digest);
         };
         Ok(match segments.read(digest)? {
             Lookup::Found(contents) => Some(contents),
@@ -124,7 +125,7 @@ impl ContentStore {
     /// This check misses a file that another process added without an `expect_separate` call. The
     /// only cost is that the file is transferred again.
     pub fn may_have(&self, digest: Digest) -> bool {
-        let separate = lock(&self.separate_files);
+        let separate = self.separate_files.locked();
         self.segments.is_none()
             || self.locate(digest).is_some()
             || separate.known.contains(&digest)
@@ -133,7 +134,7 @@ impl ContentStore {
 
     /// Records that a command on this host may copy this missing object into the store.
     pub fn expect_separate(&self, digest: Digest) {
-        let expected = &mut lock(&self.separate_files).expected;
+        let expected = &mut self.separate_files.locked().expected;
         if expected.len() >= EXPECTED_MAX {
             expected.clear();
         }
@@ -145,7 +146,7 @@ impl ContentStore {
     /// deletes.
     pub fn remove_small(&self, digest: Digest) -> bool {
         self.segments.as_ref().is_some_and(|segments| segments.remove(digest))
-            && !lock(&self.separate_files).known.contains(&digest)
+            && !self.separate_files.locked().known.contains(&digest)
     }
 
     /// Compacts one segment, if any segment qualifies under `need`. Returns whether a segment was
@@ -186,7 +187,7 @@ impl ContentStore {
         {
             self.restore_ballast()?;
             segments.append(files)?;
-            let expected = &mut lock(&self.separate_files).expected;
+            let expected = &mut self.separate_files.locked().expected;
             for (digest, _) in files {
                 expected.remove(digest);
             }
@@ -206,7 +207,7 @@ impl ContentStore {
 
     pub(super) fn record_separate_file(&self, digest: Digest) {
         if self.segments.is_some() {
-            let mut separate = lock(&self.separate_files);
+            let mut separate = self.separate_files.locked();
             separate.expected.remove(&digest);
             separate.known.insert(digest);
         }
@@ -214,15 +215,15 @@ impl ContentStore {
 
     /// Returns whether a separate file may exist, as far as this process knows.
     pub(super) fn knows_separate(&self, digest: Digest) -> bool {
-        self.segments.is_none() || lock(&self.separate_files).known.contains(&digest)
+        self.segments.is_none() || self.separate_files.locked().known.contains(&digest)
     }
 
     pub(super) fn forget_all_separate(&self) {
-        lock(&self.separate_files).known.clear();
+        self.separate_files.locked().known.clear();
     }
 
     pub(super) fn forget_separate(&self, digest: Digest) {
-        let mut separate = lock(&self.separate_files);
+        let mut separate = self.separate_files.locked();
         separate.expected.remove(&digest);
         separate.known.remove(&digest);
     }

@@ -9,11 +9,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use muster_proto::Digest;
+use muster_proto::sync::Locked as _;
 use muster_proto::task::FileRef;
 
 use super::tree_hasher::TreeHasher;
 use super::writer::TempFile;
-use super::{ContentError, ContentStore, FileUse, READ_BYTES, lock};
+use super::{ContentError, ContentStore, FileUse, READ_BYTES};
 use crate::sparse::write_sparse_at;
 
 /// A file that is being uploaded. Dropping this value keeps the received bytes until
@@ -40,7 +41,7 @@ impl Upload {
     /// # Errors
     /// Returns [`ContentError::Busy`] while another upload of the same file is open.
     pub fn resume(store: Arc<ContentStore>, expected: FileRef) -> Result<Upload, ContentError> {
-        if !lock(&store.uploads).insert(expected.digest) {
+        if !store.uploads.locked().insert(expected.digest) {
             return Err(ContentError::Busy { digest: expected.digest });
         }
         let guard = UploadGuard { store, expected };
@@ -140,7 +141,7 @@ impl UploadGuard {
 
 impl Drop for UploadGuard {
     fn drop(&mut self) {
-        lock(&self.store.uploads).remove(&self.expected.digest);
+        self.store.uploads.locked().remove(&self.expected.digest);
     }
 }
 

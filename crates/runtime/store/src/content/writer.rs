@@ -175,7 +175,7 @@ impl TempFile {
         let dir = store.directory.open_or_create(&temp_dir)?;
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         loop {
-            let name = random_name()?;
+            let name = format!("{:016x}", getrandom::u64()?);
             match openat(&dir, &name, flags, Mode::RUSR | Mode::WUSR).map(File::from) {
                 Ok(file) if try_lock(&file)? => {
                     return Ok(Self { file, path: temp_dir.join(name), is_published: false });
@@ -300,16 +300,7 @@ pub(super) fn remove_leftovers(temp_dir: &Path) -> io::Result<u64> {
 /// Returns an unused temporary path. The name is random, because processes that share the store may
 /// have the same PID in different namespaces.
 pub(super) fn random_path(temp_dir: &Path) -> io::Result<PathBuf> {
-    Ok(temp_dir.join(random_name()?))
-}
-
-fn random_name() -> io::Result<String> {
-    let mut name = [0; 16];
-    let filled = rustix::rand::getrandom(&mut name, rustix::rand::GetRandomFlags::empty())?;
-    if filled < name.len() {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
-    Ok(format!("{:032x}", u128::from_le_bytes(name)))
+    Ok(temp_dir.join(format!("{:016x}", getrandom::u64()?)))
 }
 
 /// Returns whether a temporary file can be locked, which means that its creator no longer uses it.

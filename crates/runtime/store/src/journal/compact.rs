@@ -18,7 +18,6 @@ use super::segment::{
     SegmentWriter, activate_manifest, remove_generation, remove_leftovers, write_new_manifest,
 };
 use super::{Journal, JournalError};
-use crate::disk;
 
 impl Journal {
     /// Replaces all records with `records`, which continue the numbering. Returns the last record
@@ -106,7 +105,7 @@ impl Journal {
     /// `lsn`. Each generation has a new random salt for its checksums.
     fn next_generation(&self, lsn: Lsn) -> io::Result<FileHeader> {
         Ok(FileHeader {
-            salt: disk::random_u32()?,
+            salt: getrandom::u32()?,
             generation: self.header.generation + 1,
             number: 1,
             lsn,

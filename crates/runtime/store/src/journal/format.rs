@@ -167,9 +167,7 @@ pub(super) fn manifest_path(dir: &Path) -> PathBuf {
 
 /// The path under which a file is written before it is renamed.
 pub(super) fn temporary_path(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".tmp");
-    name.into()
+    path.with_added_extension("tmp")
 }
 
 /// The kind of a file in the journal's directory, as parsed from its name.

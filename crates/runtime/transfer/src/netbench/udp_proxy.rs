@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 
 use muster_proto::rng::Rng;
+use muster_proto::sync::Locked as _;
 use muster_proto::{Span, Time};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -146,38 +147,33 @@ impl UdpProxy {
 
     /// Changes the conditions for datagrams that arrive from now on.
     pub fn set(&self, conditions: NetworkConditions) {
-        lock(&self.shared).conditions = conditions;
+        self.shared.locked().conditions = conditions;
     }
 
     /// Takes the network down in both directions.
     pub fn cut(&self) {
-        lock(&self.shared).conditions.connectivity = Connectivity::Down;
+        self.shared.locked().conditions.connectivity = Connectivity::Down;
     }
 
     /// Brings the network up again.
     pub fn restore(&self) {
-        lock(&self.shared).conditions.connectivity = Connectivity::Up;
+        self.shared.locked().conditions.connectivity = Connectivity::Up;
     }
 
     /// Returns the traffic forwarded and dropped so far.
     pub fn passed(&self) -> TrafficBytes {
-        lock(&self.shared).passed
+        self.shared.locked().passed
     }
 }
 
 impl Drop for UdpProxy {
     fn drop(&mut self) {
-        lock(&self.shared).is_closed = true;
+        self.shared.locked().is_closed = true;
         if let Some(thread) = self.thread.take() {
             // Ignore a panic in the proxy thread, because it has already shown up as lost traffic.
             thread.join().ok();
         }
     }
-}
-
-fn lock(shared: &Mutex<ProxyState>) -> MutexGuard<'_, ProxyState> {
-    // The state is updated in one step, so it is consistent even if the lock is poisoned.
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 struct ProxyThread {
@@ -219,7 +215,7 @@ impl ProxyThread {
         let mut buffer = vec![0; 65_536];
         loop {
             let (conditions, is_closed) = {
-                let shared = lock(shared);
+                let shared = shared.locked();
                 (shared.conditions, shared.is_closed)
             };
             if is_closed {
@@ -228,7 +224,7 @@ impl ProxyThread {
             self.wait();
             self.receive(&conditions, &mut buffer);
             let passed = self.deliver();
-            let mut shared = lock(shared);
+            let mut shared = shared.locked();
             shared.passed.up += passed.up;
             shared.passed.down += passed.down;
             shared.passed.dropped = self.dropped;

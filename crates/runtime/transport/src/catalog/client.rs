@@ -7,7 +7,7 @@
 //! A revision is a position in the catalog's history of changes.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use muster_proto::catalog::{
@@ -18,6 +18,7 @@ use muster_proto::catalog::{
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_proto::limits::{ASK_WAIT_MAX, PAGE_ITEMS_MAX};
 use muster_proto::reason::ReleaseMismatch;
+use muster_proto::sync::Locked as _;
 use muster_proto::wire::CatalogOperation;
 use muster_proto::{Span, Time};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -25,7 +26,7 @@ use tokio::time::{sleep, timeout};
 
 use super::connection::{
     self, ClientConnection, ClientScope, ConnectionInfo, PendingRequest, RequestLost,
-    latency_allowance, to_span,
+    latency_allowance,
 };
 use crate::Backoff;
 use crate::identity::Credentials;
@@ -365,11 +366,11 @@ impl CatalogClient {
     }
 
     fn deadline_after(&self, time_limit: Duration) -> Time {
-        self.clock.now() + to_span(time_limit)
+        self.clock.now() + Span::of(time_limit)
     }
 
     fn with_sessions<T>(&self, access: impl FnOnce(&mut Vec<Session>) -> T) -> T {
-        access(&mut self.idle_sessions.lock().unwrap_or_else(PoisonError::into_inner))
+        access(&mut self.idle_sessions.locked())
     }
 
     fn take_session(&self) -> Option<Session> {
@@ -445,7 +446,7 @@ impl CatalogClient {
                     return Err(CatalogError::OutcomeUnknown);
                 }
                 let pause = backoff.next_wait().min(RETRY_DELAY_MAX);
-                if self.clock.now() + to_span(pause) >= deadline {
+                if self.clock.now() + Span::of(pause) >= deadline {
                     return Err(if may_be_applied { CatalogError::OutcomeUnknown } else { error });
                 }
                 is_first_attempt = false;

@@ -316,7 +316,7 @@ impl ClientConnection {
         mut send_stream: SendStream,
         mut frames: FrameReader,
     ) -> ConnectionClosed {
-        let round_trip = to_span(link.statistics().rtt);
+        let round_trip = Span::of(link.statistics().rtt);
         self.connection_info.round_trip.send_replace(round_trip);
         let mut write_buffer = Vec::new();
         let mut tick = Box::pin(sleep_until(next_slow_tick()));
@@ -576,11 +576,6 @@ pub(super) async fn identity_at(address: &str, credentials: &Credentials) -> Res
 pub(super) fn latency_allowance(info: &ConnectionInfo) -> Span {
     let round_trip = (*info.round_trip.borrow()).min(ROUND_TRIP_MAX);
     Span(round_trip.0 * 3 / 2)
-}
-
-/// Converts a `Duration` to a `Span`, saturating on overflow.
-pub fn to_span(duration: Duration) -> Span {
-    Span(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX))
 }
 
 /// The request number used to list the members. Callers' requests are numbered from 1.

@@ -8,7 +8,9 @@
 //! earlier clients have seen.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
+
+use muster_proto::sync::Locked as _;
 
 /// The latest member addresses of each catalog. The key is the federation and the address of one
 /// configured replica.
@@ -16,7 +18,7 @@ static SEEN: Mutex<BTreeMap<(String, String), Vec<String>>> = Mutex::new(BTreeMa
 
 /// Records the `members` reported to a client that is configured with `replicas`.
 pub(super) fn record(federation: &str, replicas: &[String], members: &[String]) {
-    let mut seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut seen = SEEN.locked();
     for replica in replicas {
         seen.insert((federation.to_owned(), replica.clone()), members.to_vec());
     }
@@ -24,7 +26,7 @@ pub(super) fn record(federation: &str, replicas: &[String], members: &[String]) 
 
 /// Returns the member addresses last recorded for any of `replicas`.
 pub(super) fn lookup(federation: &str, replicas: &[String]) -> Vec<String> {
-    let seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let seen = SEEN.locked();
     let lists =
         replicas.iter().filter_map(|replica| seen.get(&(federation.to_owned(), replica.clone())));
     lists.flatten().cloned().collect()

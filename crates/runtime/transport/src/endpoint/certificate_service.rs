@@ -8,12 +8,13 @@
 //! is unreachable, the foreman answers a worker with these credentials.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use muster_proto::certificates::{
     CertificateRefusal, CertificateReply, CertificateRequest, HOPS_MAX, TrustQuery,
 };
+use muster_proto::sync::Locked as _;
 use muster_proto::wire::CloseCode;
 use muster_proto::{Span, Time};
 use quinn::{Connection, VarInt};
@@ -214,7 +215,7 @@ impl CertificateService {
     }
 
     fn with_forwarding<T>(&self, access: impl FnOnce(&mut ForwardingState) -> T) -> T {
-        access(&mut self.forwarding.lock().unwrap_or_else(PoisonError::into_inner))
+        access(&mut self.forwarding.locked())
     }
 }
 

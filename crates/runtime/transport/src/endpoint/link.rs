@@ -4,9 +4,10 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use muster_proto::sync::Locked as _;
 use muster_proto::wire::CloseCode;
 use muster_proto::{Digest, Peer, Span, Time};
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
@@ -201,26 +202,22 @@ impl Link {
     /// limiter.
     pub fn add_parallel(&self, mut link: Link) -> Link {
         link.rate_limiter = Arc::clone(&self.rate_limiter);
-        self.lock_parallel().open.push(link.clone());
+        self.parallel.locked().open.push(link.clone());
         link
     }
 
     /// Returns this link's open parallel connections, and drops the closed connections.
     pub fn parallel_links(&self) -> Vec<Link> {
-        let ParallelLinks { open, closed_traffic } = &mut *self.lock_parallel();
+        let ParallelLinks { open, closed_traffic } = &mut *self.parallel.locked();
         for link in open.extract_if(.., |link| link.is_closed()) {
             *closed_traffic = closed_traffic.plus(link.own_statistics());
         }
         open.clone()
     }
 
-    fn lock_parallel(&self) -> MutexGuard<'_, ParallelLinks> {
-        self.parallel.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the total traffic of this connection and its parallel connections.
     pub fn statistics(&self) -> LinkStatistics {
-        let parallel = self.lock_parallel();
+        let parallel = self.parallel.locked();
         let others = parallel.open.iter().map(Link::own_statistics);
         others.fold(self.own_statistics().plus(parallel.closed_traffic), LinkStatistics::plus)
     }
@@ -259,7 +256,7 @@ impl Link {
     /// connection times out.
     pub fn silence(&self, now: Time) -> Option<Span> {
         let stats = self.connection.stats();
-        let mut last_traffic = self.last_traffic.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_traffic = self.last_traffic.locked();
         if stats.udp_rx.datagrams != last_traffic.received {
             *last_traffic = LastTraffic {
                 at: now,

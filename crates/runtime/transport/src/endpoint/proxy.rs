@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 use std::{env, io};
 
+use muster_proto::sync::Locked as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -53,11 +54,7 @@ impl ProxyError {
     pub(super) fn log_once(&self, address: SocketAddr) {
         static LAST: Mutex<String> = Mutex::new(String::new());
         let message = self.to_string();
-        if std::mem::replace(
-            &mut *LAST.lock().unwrap_or_else(PoisonError::into_inner),
-            message.clone(),
-        ) != message
-        {
+        if std::mem::replace(&mut *LAST.locked(), message.clone()) != message {
             tracing::warn!(%address, why = message, "no connection through the proxy");
         }
     }
@@ -82,14 +79,14 @@ pub fn remember_host_name(text: &str, address: SocketAddr) {
     let host = text.rsplit_once(':').map_or(text, |(host, _)| host);
     let is_name = host.parse::<IpAddr>().is_err()
         && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
-    let mut names = HOST_NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut names = HOST_NAMES.locked();
     if is_name && names.len() < HOST_NAMES_MAX {
         names.insert(address.ip(), host.to_lowercase());
     }
 }
 
 fn host_name_of(target: SocketAddr) -> Option<String> {
-    HOST_NAMES.lock().unwrap_or_else(PoisonError::into_inner).get(&target.ip()).cloned()
+    HOST_NAMES.locked().get(&target.ip()).cloned()
 }
 
 impl Proxy {

@@ -2,9 +2,10 @@
 //! users.
 
 use std::num::NonZeroU64;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
+use muster_proto::sync::Locked as _;
 use tokio::time::{Instant, sleep_until};
 
 /// Bytes per second of file contents on one link, in each direction.
@@ -94,7 +95,7 @@ impl Directions {
     async fn wait(&self, direction: &Mutex<Instant>, bytes: usize) {
         let send_at = {
             // Ignore poisoning, because a panic cannot leave an `Instant` half updated.
-            let mut free_at = direction.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut free_at = direction.locked();
             self.rate.schedule(&mut free_at, Instant::now(), bytes)
         };
         sleep_until(send_at).await;

@@ -8,10 +8,11 @@ use std::future::Future;
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Instant;
 
+use muster_proto::sync::Locked as _;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{
     AsyncTimer, AsyncUdpSocket, Endpoint, EndpointConfig, Runtime, ServerConfig, TokioRuntime,
@@ -85,12 +86,6 @@ struct Fallback {
     receiver_waker: Waker,
     /// The tasks that are waiting for space in `unsent`.
     sender_wakers: Vec<Waker>,
-}
-
-impl FallbackSocket {
-    fn fallback(&self) -> MutexGuard<'_, Fallback> {
-        self.fallback.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Fallback {
@@ -176,7 +171,7 @@ impl AsyncUdpSocket for FallbackSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let mut fallback = self.fallback();
+        let mut fallback = self.fallback.locked();
         if fallback.unsent.len() >= UNSENT_BYTES_MAX {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -196,7 +191,7 @@ impl AsyncUdpSocket for FallbackSocket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let mut fallback = self.fallback();
+        let mut fallback = self.fallback.locked();
         fallback.receiver_waker.clone_from(context.waker());
         fallback.flush().map_err(into_fatal_error)?;
         loop {
@@ -223,7 +218,7 @@ struct WritablePoller(Arc<FallbackSocket>);
 
 impl UdpPoller for WritablePoller {
     fn poll_writable(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut fallback = self.0.fallback();
+        let mut fallback = self.0.fallback.locked();
         if fallback.unsent.len() < UNSENT_BYTES_MAX {
             return Poll::Ready(Ok(()));
         }

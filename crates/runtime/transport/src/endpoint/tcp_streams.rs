@@ -20,10 +20,11 @@ use std::io;
 use std::os::fd::AsFd as _;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use muster_proto::Digest;
+use muster_proto::sync::Locked as _;
 use quinn::{Connection, RecvStream, SendStream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
@@ -128,7 +129,7 @@ impl Link {
             // Avoid TCP under a low rate limit, where full socket buffers would drain so slowly
             // that the sender times out.
             && !self.rate_limiter().is_below(FAST_BYTES_PER_S)
-            && lock(&self.tcp.failed_at).is_none_or(|at| at.elapsed() > TCP_RETRY_DELAY)
+            && self.tcp.failed_at.locked().is_none_or(|at| at.elapsed() > TCP_RETRY_DELAY)
     }
 
     async fn dial_stream(
@@ -226,7 +227,7 @@ impl TcpPath {
 
     fn record_failure(&self, error: &dyn std::fmt::Display) {
         tracing::debug!(why = %error, "TCP has failed; large files use QUIC for a while");
-        *lock(&self.failed_at) = Some(Instant::now());
+        *self.failed_at.locked() = Some(Instant::now());
     }
 }
 
@@ -237,7 +238,7 @@ impl TcpPath {
 pub(super) async fn deliver(mut stream: TlsOverTcp) -> io::Result<()> {
     let mut padded_token = vec![0; PADDED_TOKEN_BYTES];
     stream.read_exact(&mut padded_token).await?;
-    let expected = lock(&EXPECTED_STREAMS).remove(&padded_token[..size_of::<Token>()]);
+    let expected = EXPECTED_STREAMS.locked().remove(&padded_token[..size_of::<Token>()]);
     let Some(waiter) = expected.filter(|waiter| has_key(&stream, &waiter.keys)) else {
         return Err(io::Error::other("no transfer expects this TCP stream"));
     };
@@ -262,14 +263,14 @@ struct Waiter {
 impl ExpectedStream {
     fn register(token: Token, keys: Arc<[Digest]>) -> ExpectedStream {
         let (sender, arrival) = oneshot::channel();
-        lock(&EXPECTED_STREAMS).insert(token, Waiter { keys, sender });
+        EXPECTED_STREAMS.locked().insert(token, Waiter { keys, sender });
         ExpectedStream { token, arrival }
     }
 }
 
 impl Drop for ExpectedStream {
     fn drop(&mut self) {
-        lock(&EXPECTED_STREAMS).remove(&self.token);
+        EXPECTED_STREAMS.locked().remove(&self.token);
     }
 }
 
@@ -302,10 +303,6 @@ fn attach(stream: &mut TlsOverTcp) -> io::Result<()> {
         TlsOverTcp::Server(server) => server.get_mut().1.set_buffer_limit(Some(BUFFER_BYTES)),
     }
     Ok(())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 type Token = [u8; 32];

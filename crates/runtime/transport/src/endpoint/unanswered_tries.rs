@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use muster_proto::sync::Locked as _;
 use muster_proto::{Peer, Role};
 
 /// The delay before also trying TCP, for an address that has never answered.
@@ -34,7 +35,7 @@ pub(super) fn dial_history(peer: &Peer) -> Arc<DialHistory> {
     static HISTORIES: Mutex<BTreeMap<Option<String>, Arc<DialHistory>>> =
         Mutex::new(BTreeMap::new());
     let worker = (peer.role == Role::Worker).then(|| peer.name.clone());
-    Arc::clone(HISTORIES.lock().unwrap_or_else(PoisonError::into_inner).entry(worker).or_default())
+    Arc::clone(HISTORIES.locked().entry(worker).or_default())
 }
 
 /// The number of failed attempts since each address last answered. An address that was last reached
@@ -54,7 +55,7 @@ pub(super) enum DialOutcome {
 impl DialHistory {
     /// Returns the delay before also trying TCP, or `None` if UDP has not failed often enough.
     pub(super) fn tcp_delay(&self, address: SocketAddr) -> Option<Duration> {
-        let history = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = self.0.locked();
         match history.get(&address) {
             None => Some(FIRST_TCP_DELAY),
             Some(&u32::MAX) => Some(KNOWN_TCP_DELAY),
@@ -64,7 +65,7 @@ impl DialHistory {
 
     /// Records the result of a dial attempt.
     pub(super) fn record(&self, address: SocketAddr, outcome: DialOutcome) {
-        let mut history = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut history = self.0.locked();
         if history.len() >= ADDRESSES_MAX {
             history.clear();
         }

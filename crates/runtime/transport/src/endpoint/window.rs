@@ -10,10 +10,11 @@
 //! charged to a process-wide budget.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use muster_proto::limits::{WINDOW_BUDGET_BYTES, WINDOW_BYTES_MAX, WINDOW_BYTES_MIN};
+use muster_proto::sync::Locked as _;
 use quinn::{Connection, VarInt};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -85,7 +86,7 @@ impl PathWindow {
     /// and the rest covers queues and retransmissions.
     pub fn bytes(&self) -> u64 {
         let rtt = self.connection.min_rtt();
-        let mut state = self.state();
+        let mut state = self.state.locked();
         let elapsed = state.measured_at.elapsed();
         if rtt >= LONG_RTT_MIN && elapsed >= (rtt / 2).max(MEASURED_TIME_MIN) {
             let received = self.connection.stats().udp_rx.bytes;
@@ -103,7 +104,7 @@ impl PathWindow {
 
     /// Returns how many bytes may be requested in addition to the outstanding bytes.
     pub fn free_bytes(&self) -> u64 {
-        self.bytes().saturating_sub(self.state().outstanding)
+        self.bytes().saturating_sub(self.state.locked().outstanding)
     }
 
     /// Reserves window space for receiving a response of `bytes` bytes.
@@ -126,7 +127,7 @@ impl PathWindow {
 
     /// Returns whether any transfer holds a credit.
     pub fn is_used(&self) -> bool {
-        let state = self.state();
+        let state = self.state.locked();
         state.receiving_bytes + state.sending_bytes > 0
     }
 
@@ -138,7 +139,7 @@ impl PathWindow {
     /// Applies `change` to the counters, and updates the connection's windows and the budget to
     /// match.
     fn change(&self, change: impl FnOnce(&mut WindowState)) {
-        let mut state = self.state();
+        let mut state = self.state.locked();
         let excess = |bytes: u64| bytes.saturating_sub(WINDOW_BYTES_MIN);
         let former_excess = excess(state.receiving_bytes);
         change(&mut state);
@@ -170,10 +171,6 @@ impl PathWindow {
         // space would appear to have stalled.
         let needed = (2 * self.connection.stats().path.cwnd).max(4 * WINDOW_BYTES_MIN);
         needed.min(sending_bytes + WINDOW_BYTES_MIN).min(WINDOW_BYTES_MAX)
-    }
-
-    fn state(&self) -> MutexGuard<'_, WindowState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use muster_proto::Digest;
+use muster_proto::sync::Locked as _;
 
 use super::{Credentials, key_files};
 use muster_host::clock::wall_ms;
@@ -31,7 +32,7 @@ pub(crate) fn record(credentials: &Credentials, key: Digest, host: IpAddr) {
     };
     let host = host.to_canonical();
     let at_ms = wall_ms();
-    let mut recorded = LAST_CONTACTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut recorded = LAST_CONTACTS.locked();
     if recorded.get(&key).is_some_and(|last| at_ms.abs_diff(last.at_ms) < INTERVAL_MS) {
         return;
     }

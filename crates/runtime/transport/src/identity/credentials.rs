@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use muster_proto::certificates::SHARED_WORKER;
 use muster_proto::certificates::life_cycle::{HeldCertificate, Need, Standing};
 use muster_proto::peer::is_name;
+use muster_proto::sync::Locked as _;
 use muster_proto::{Digest, Peer};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -314,7 +315,7 @@ impl Credentials {
     }
 
     pub(super) fn with_sources<T>(&self, access: impl FnOnce(&mut Sources) -> T) -> T {
-        access(&mut { self.inner.sources.lock() }.unwrap_or_else(PoisonError::into_inner))
+        access(&mut self.inner.sources.locked())
     }
 }
 

@@ -15,6 +15,7 @@ use std::str::FromStr;
 use muster_proto::certificates::CertificateRefusal;
 use muster_proto::peer::is_name;
 use muster_proto::{Digest, Role};
+use muster_store::entries;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde::{Deserialize, Serialize};
 
@@ -302,7 +303,7 @@ impl Authority {
         if let Some(invitation) = read(&redeemed_path)? {
             return Ok(Ok(invitation));
         }
-        for path in files(&dir).filter(|path| is_remaining_use_of(path, &id)) {
+        for path in entries(&dir).filter(|path| is_remaining_use_of(path, &id)) {
             let Some(invitation) = read(&path)? else {
                 continue;
             };
@@ -332,7 +333,7 @@ impl Authority {
         let is_open = |path: &Path| {
             !is_used_or_temporary(path) && path.file_stem().is_some_and(|stem| *stem == *id)
         };
-        for path in files(&self.invitations_dir()?).filter(|path| is_open(path)) {
+        for path in entries(&self.invitations_dir()?).filter(|path| is_open(path)) {
             fs::remove_file(&path).map_err(|source| IdentityError::Disk { path, source })?;
         }
         Ok(())
@@ -346,9 +347,9 @@ impl Authority {
         let name =
             |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let ids = Vec::from_iter(
-            files(&dir).filter_map(|path| name(&path).strip_suffix(&suffix).map(str::to_owned)),
+            entries(&dir).filter_map(|path| name(&path).strip_suffix(&suffix).map(str::to_owned)),
         );
-        for path in files(&dir).filter(|path| {
+        for path in entries(&dir).filter(|path| {
             !is_used_or_temporary(path) && ids.iter().any(|id| name(path).starts_with(id))
         }) {
             fs::remove_file(&path).map_err(|source| IdentityError::Disk { path, source })?;
@@ -364,7 +365,7 @@ impl Authority {
         let dir = self.invitations_dir()?;
         remove_expired(&dir);
         let mut open: Vec<(Invitation, u32)> = Vec::new();
-        for path in files(&dir).filter(|path| !is_used_or_temporary(path)) {
+        for path in entries(&dir).filter(|path| !is_used_or_temporary(path)) {
             let Some(invitation) = read(&path)? else {
                 continue;
             };
@@ -382,11 +383,6 @@ impl Authority {
         key_files::ensure_private_dir(&dir)?;
         Ok(dir)
     }
-}
-
-fn files(dir: &Path) -> impl Iterator<Item = PathBuf> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.map(|entry| entry.path())
 }
 
 fn is_used_or_temporary(path: &Path) -> bool {
@@ -417,7 +413,7 @@ fn read(path: &Path) -> Result<Option<Invitation>, IdentityError> {
 /// Removes invitations that expired more than `EXPIRED_RETENTION_MS` ago. They are kept that long
 /// so that a host can be told that its invitation has expired.
 fn remove_expired(dir: &Path) {
-    for path in files(dir) {
+    for path in entries(dir) {
         let expires_ms = read(&path).ok().flatten().map(|known| known.expires_ms);
         if expires_ms.is_some_and(|expires_ms| expires_ms + EXPIRED_RETENTION_MS < wall_ms()) {
             // Ignore errors, because the next call tries again.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use muster_proto::Digest;
 use muster_proto::certificates::{Trust, TrustList};
+use muster_proto::sync::Locked as _;
 use rustls::RootCertStore;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
@@ -167,7 +168,7 @@ impl TrustedKeys {
     /// Loads the list in `dir`, and saves future updates there.
     pub(crate) fn follow(&self, dir: &Path) {
         let is_new = {
-            let mut dirs = self.dirs.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut dirs = self.dirs.locked();
             let is_new = !dirs.iter().any(|followed| followed == dir);
             if is_new {
                 dirs.push(dir.to_owned());
@@ -195,7 +196,7 @@ impl TrustedKeys {
 
     /// Returns the directories whose lists are kept up to date.
     pub(crate) fn dirs(&self) -> Vec<PathBuf> {
-        self.dirs.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.dirs.locked().clone()
     }
 }
 

@@ -4,10 +4,10 @@
 //! and Grid Engine all ship a `qsub`, and a workstation may have the commands without a cluster.
 
 use std::collections::BTreeMap;
-use std::env;
 use std::path::Path;
 
 use clap::ValueEnum;
+use muster_host::machine::non_empty_variable;
 use muster_node::host::real_program;
 use muster_node::pools::run_command;
 use muster_pool::systems::{CommandLine, DetectionHints};
@@ -63,7 +63,7 @@ pub fn detect() -> Result<BatchSystem, ClusterError> {
     installed.retain(|(hints, _)| is_installed(hints.program));
     // Each system has a typical environment variable. If it is set, the user has loaded that system
     // (`module load`), so try that system first.
-    installed.sort_by_key(|(hints, _)| !has_variable(hints));
+    installed.sort_by_key(|(hints, _)| non_empty_variable(hints.variable).is_none());
     let mut outage = None;
     for (hints, system) in installed {
         match list_jobs(&system) {
@@ -97,14 +97,10 @@ fn is_installed(program: &str) -> bool {
     real_program(program, None).is_ok_and(|program| which::which(program).is_ok())
 }
 
-fn has_variable(hints: &DetectionHints) -> bool {
-    env::var_os(hints.variable).is_some_and(|value| !value.is_empty())
-}
-
 /// Returns whether a batch system is set up on this host, judging by its environment variable, its
 /// configuration file or an error that indicates an outage.
 fn is_configured(hints: &DetectionHints, error_text: &str) -> bool {
-    has_variable(hints)
+    non_empty_variable(hints.variable).is_some()
         || hints.file.is_some_and(|file| Path::new(file).exists())
         || hints.outage_texts.iter().any(|text| error_text.contains(text))
 }

@@ -185,7 +185,7 @@ fn send_result(result: Result<impl Serialize, CommandError>) -> Result<(), FileE
 }
 
 fn send(message: &impl Serialize) -> Result<(), FileError> {
-    protocol::send(&mut io::stdout(), message).map_err(super::stdout_error)
+    protocol::send(&mut io::stdout(), message).map_err(FileError::of_stdout)
 }
 
 /// Validates the requested setup. For a new replica or standby, also opens the daemon's port so

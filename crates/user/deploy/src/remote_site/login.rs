@@ -11,6 +11,7 @@ use std::process::{Command, Stdio};
 
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::shell::quote_line;
+use muster_session::FileError;
 use muster_study::dirs;
 
 use super::protocol;
@@ -21,7 +22,7 @@ use crate::waiting::Waiting;
 /// Prints this process's variables, umask and resource limits as a protocol message.
 pub fn print_environment() -> Result<ExitCode, CommandError> {
     protocol::send(&mut io::stdout(), &(all_variables(), ProcessSettings::current()))
-        .map_err(super::stdout_error)?;
+        .map_err(FileError::of_stdout)?;
     Ok(ExitCode::Success)
 }
 

@@ -11,6 +11,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use muster_host::random_number;
 use muster_host::runtime::limits::spawn_thread;
 use muster_transport::catalog::addresses::{advertised_addresses, wildcard_address};
 use serde::{Deserialize, Serialize};
@@ -45,7 +46,7 @@ impl Responder {
         tcp.set_nonblocking(true)?;
         udp.set_nonblocking(true)?;
         let local = udp.local_addr()?;
-        let number = super::random().to_le_bytes();
+        let number = random_number().to_le_bytes();
         let (stop, stop_receiver) = mpsc::sync_channel(1);
         let thread = spawn_thread(move || {
             while stop_receiver.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {

@@ -157,7 +157,7 @@ fn wait_until_empty(site: &Site) -> Result<(), CommandError> {
         }
         // Write to stdout, which leads back to the user's command. If the user has interrupted that
         // command, the write fails and aborts the drain.
-        super::protocol::keep_alive().map_err(super::stdout_error)?;
+        super::protocol::keep_alive().map_err(FileError::of_stdout)?;
         if clock.now() >= next_message {
             notify(&Notice::Draining { message });
             next_message = clock.now() + MESSAGE_INTERVAL;

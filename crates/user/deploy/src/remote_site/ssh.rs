@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{fs, io};
 
+use muster_host::random_number;
 use muster_node::daemon::DaemonError;
 use muster_pool::ssh::SshLine;
 use muster_proto::diagnostic::CommandError;
@@ -158,7 +159,7 @@ impl Ssh {
         for _ in 0..2 {
             // Choose a port below the ephemeral range. The local port does not matter, because
             // nothing connects through this forward.
-            let port = 20_000 + super::random() % 12_000;
+            let port = 20_000 + random_number() % 12_000;
             let argument = format!("127.0.0.1:{port}:127.0.0.1:1");
             let is_refused = if self.control(&["check"]) {
                 let is_open = self.control(&["forward", "-R", &argument]);

@@ -8,13 +8,14 @@
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::{env, io};
 
 use muster_host::tasks::Tasks;
 use muster_node::daemon::DaemonError;
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::sync::Locked as _;
 use muster_session::FileError;
 use muster_session::connect::joined;
 use muster_transport::keys::JoinedHost;
@@ -228,7 +229,7 @@ async fn connect_through_relay(address: SocketAddr) -> io::Result<TcpStream> {
 /// Locks the current ssh session, and the async tasks that forward its connections.
 fn lock_session() -> MutexGuard<'static, Option<(Opener, Tasks)>> {
     static SESSION: Mutex<Option<(Opener, Tasks)>> = Mutex::new(None);
-    SESSION.lock().unwrap_or_else(PoisonError::into_inner)
+    SESSION.locked()
 }
 
 /// A marker file in the key directory that records a rejected login, so that a script does not

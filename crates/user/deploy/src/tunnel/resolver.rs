@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use muster_host::clock::Clock;
@@ -17,6 +17,7 @@ use muster_host::runtime::spawn_blocking;
 use muster_host::tasks::Tasks;
 use muster_node::catalog::watch::{KnownItems, watch_items};
 use muster_proto::catalog::{KeyKind, Value};
+use muster_proto::sync::Locked as _;
 use muster_proto::{Peer, Role, Span, Time};
 use muster_transport::catalog::CatalogClient;
 use muster_transport::catalog::addresses::resolve;
@@ -137,7 +138,7 @@ impl Resolver {
         self.reload_known().await;
         self.watch_catalog().await;
         let mut names = BTreeSet::new();
-        if let Some(catalog) = &self.state().catalog {
+        if let Some(catalog) = &self.state.locked().catalog {
             names.extend(catalog.projects.borrow().iter().flatten().map(|(name, _)| name.clone()));
         }
         // Also probe daemons directly. `Destination::Authority` matches every daemon.
@@ -149,7 +150,7 @@ impl Resolver {
             // Once a project is known, do not wait for a remote address that failed last time.
             let should_skip = !names.is_empty()
                 && !address.ip().is_loopback()
-                && self.state().failed_addresses.contains(&address);
+                && self.state.locked().failed_addresses.contains(&address);
             if !should_skip
                 && let Some(peer) = self.identify(address).await
                 && peer.role == Role::Master
@@ -162,7 +163,7 @@ impl Resolver {
 
     /// Returns the addresses that the catalog had for a destination when it last answered.
     fn addresses_from_catalog(&self, destination: &Destination) -> Vec<String> {
-        let state = self.state();
+        let state = self.state.locked();
         let mut addresses = Vec::new();
         for items in state.catalog.iter().flat_map(|catalog| [&catalog.members, &catalog.projects])
         {
@@ -190,7 +191,7 @@ impl Resolver {
                 && replicas.iter().any(|text| watch.replicas.contains(text))
         };
         let (mut projects, since) = {
-            let mut state = self.state();
+            let mut state = self.state.locked();
             if !state.catalog.as_ref().is_some_and(is_current) {
                 state.catalog = if replicas.is_empty() {
                     None
@@ -209,7 +210,7 @@ impl Resolver {
     /// Resolves host names, and moves the addresses whose last connection failed to the end.
     async fn resolve_failed_last(&self, texts: &[String]) -> Vec<SocketAddr> {
         let mut addresses = resolve(texts).await;
-        let state = self.state();
+        let state = self.state.locked();
         addresses.sort_by_key(|address| state.failed_addresses.contains(address));
         addresses
     }
@@ -217,7 +218,7 @@ impl Resolver {
     /// Returns the daemon of this federation that listens at an address.
     async fn identify(&self, address: SocketAddr) -> Option<Peer> {
         let now = self.clock.now();
-        if let Some((peer, probed_at)) = self.state().probed_peers.get(&address)
+        if let Some((peer, probed_at)) = self.state.locked().probed_peers.get(&address)
             && now.since(*probed_at) < PROBE_RESULT_LIFETIME
         {
             return Some(peer.clone());
@@ -228,17 +229,17 @@ impl Resolver {
         let Ok(Ok(peer)) =
             timeout(PROBE_TIMEOUT, peer_at(&self.known().credentials.clone()?, address)).await
         else {
-            self.state().failed_addresses.insert(address);
+            self.state.locked().failed_addresses.insert(address);
             return None;
         };
-        self.state().probed_peers.insert(address, (peer.clone(), now));
+        self.state.locked().probed_peers.insert(address, (peer.clone(), now));
         Some(peer)
     }
 
     async fn open_socket(&self, address: SocketAddr) -> Option<TcpStream> {
         let socket =
             timeout(CONNECT_TIMEOUT, route::connect(address)).await.ok().and_then(Result::ok);
-        let mut state = self.state();
+        let mut state = self.state.locked();
         if socket.is_some() {
             state.failed_addresses.remove(&address);
         } else {
@@ -268,10 +269,6 @@ impl Resolver {
 
     fn known(&self) -> Arc<KnownDaemons> {
         Arc::clone(&self.known.borrow())
-    }
-
-    fn state(&self) -> MutexGuard<'_, ResolverState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,11 +2,11 @@
 //! blocked hosts.
 
 use std::collections::BTreeMap;
-use std::env;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use muster_host::clock::wall_ms;
+use muster_host::machine::non_empty_variable;
 use muster_proto::limits::{HOST_BYTES_MAX, NAME_BYTES_MAX};
 use muster_proto::wire::{DrainChange, DrainWindow};
 use muster_session::queue::{CallError, QueueRequest, catalog_addresses};
@@ -48,7 +48,7 @@ impl QueueListener {
         name: Option<String>,
     ) -> Result<QueueListener, CallError> {
         let ports = if ports == (0, 0) { ports_from_env()? } else { ports };
-        let name = name.or_else(|| env_var("WORK_QUEUE_NAME"));
+        let name = name.or_else(|| non_empty_variable("WORK_QUEUE_NAME"));
         let mut settings = MasterSettings::listening("work_queue", ports)?;
         if let Some(name) = &name {
             settings.register_as(project_name(name), catalog_addresses(None))?;
@@ -148,7 +148,7 @@ fn ports_from_env() -> Result<(u16, u16), CallError> {
             format!("WORK_QUEUE_{bound}_PORT"),
             format!("TCP_{bound}_PORT"),
         ];
-        let setting = names.iter().find_map(|name| Some((name, env_var(name)?)));
+        let setting = names.iter().find_map(|name| Some((name, non_empty_variable(name)?)));
         let parsed = setting.map(|(name, text)| {
             text.parse()
                 .map_err(|_| CallError::invalid(format!("{name}: a port must be from 0 to 65535")))
@@ -159,8 +159,4 @@ fn ports_from_env() -> Result<(u16, u16), CallError> {
         (None, None) => (0, 0),
         (low, high) => (low.unwrap_or(1_024), high.unwrap_or(32_767)),
     })
-}
-
-fn env_var(name: &str) -> Option<String> {
-    env::var(name).ok().filter(|value| !value.is_empty())
 }

@@ -8,12 +8,13 @@ use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use muster_host::clock::{Clock, wall_ms};
 use muster_plan::library::NewTask;
 use muster_proto::outcome::Failure;
+use muster_proto::sync::Locked as _;
 use muster_proto::task::Template;
 use muster_proto::text::escape::escape_control;
 use muster_session::queue::{CallError, EndedTask, QueueRequest};
@@ -119,7 +120,7 @@ impl SharedManager {
         if std::process::id() != self.pid {
             return Err(CallError::Forked);
         }
-        let mut manager = self.manager.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut manager = self.manager.locked();
         manager.receive();
         Ok(manager)
     }

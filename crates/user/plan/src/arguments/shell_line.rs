@@ -1,6 +1,7 @@
 //! Recognises shell code in a task's command, and selects the shell that runs it. Shell code is
 //! either the whole command (a shell line, such as `'sort {} | uniq'`) or the script after `sh -c`.
 
+use muster_proto::path::split_name;
 use muster_proto::text::shell::is_posix_shell;
 
 use super::QuotedWords;
@@ -24,7 +25,7 @@ impl Shell {
             return Err("expected a program such as zsh, or 'bash -o pipefail'".to_owned());
         }
         // Pass `--norc`, because bash reads `~/.bashrc` if it believes that sshd started it.
-        if base_name(&command[0]) == "bash" {
+        if split_name(&command[0]).1 == "bash" {
             command.insert(1, "--norc".to_owned());
         }
         Ok(Shell { chosen: command })
@@ -59,10 +60,6 @@ pub fn is_shell_line(word: &str) -> bool {
     let is_special =
         |character: char| character.is_whitespace() || "|&;<>()$`\"'*?#~=%!".contains(character);
     word.trim().contains(is_special)
-}
-
-fn base_name(program: &str) -> &str {
-    program.rsplit('/').next().unwrap_or(program)
 }
 
 #[cfg(test)]

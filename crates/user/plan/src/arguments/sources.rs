@@ -5,9 +5,9 @@
 //! per task. For example, `::: a b ::: 1 2` yields `a 1`, `a 2`, `b 1` and `b 2`.
 
 use std::collections::BTreeSet;
-use std::collections::hash_map::RandomState;
-use std::hash::BuildHasher;
 use std::io;
+
+use muster_host::random_number;
 
 use super::column_separator::ColumnSeparator;
 use super::error::InvalidArguments;
@@ -361,7 +361,7 @@ impl ArgumentSources {
     /// Puts the tasks in random order. They keep their numbers.
     pub fn shuffle(&mut self) {
         // The standard library seeds this state from the system's random number generator.
-        let seed = RandomState::new().hash_one(0);
+        let seed = random_number();
         self.orders.push(RowOrder::Shuffled { count: self.len(), seed });
     }
 

@@ -6,11 +6,12 @@
 use std::collections::HashMap;
 use std::fs;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use muster_proto::os_text;
+use muster_proto::os_text::local_path;
+use muster_proto::sync::Locked as _;
 use muster_store::glob::{PathPattern, is_pattern};
-use muster_study::paths::local_path;
 
 /// Cached directory listings. Paths are relative to a base directory, and encoded with [`os_text`].
 #[derive(Debug)]
@@ -80,7 +81,7 @@ impl Listings {
 
     /// Returns the sorted names in a directory, or an empty list if it cannot be read.
     fn names(&self, directory: &str) -> Arc<[String]> {
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.locked();
         if let Some(names) = cache.sorted_names.get(directory) {
             return Arc::clone(names);
         }

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
-use muster_study::paths::local_path;
+use muster_proto::os_text::local_path;
+use muster_proto::sync::Locked as _;
 
 use super::missing_names::MissingNames;
 
@@ -83,7 +84,7 @@ impl LocalEntries {
         if is_ancestor {
             return LocalEntry::None;
         }
-        let mut cache = self.is_small_by_path.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.is_small_by_path.locked();
         if *cache.entry(path).or_insert_with_key(|path| is_within_limit([path.clone()])) {
             LocalEntry::Uploaded
         } else {

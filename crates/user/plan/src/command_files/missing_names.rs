@@ -9,7 +9,9 @@ use std::collections::{HashMap, HashSet};
 use std::ffi::OsString;
 use std::fs::{self, Metadata};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
+
+use muster_proto::sync::Locked as _;
 
 /// The failed look-ups and the cached listing of each directory, by the directory's path.
 #[derive(Debug, Default)]
@@ -56,7 +58,7 @@ impl MissingNames {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<PathBuf, Directory>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 }
 

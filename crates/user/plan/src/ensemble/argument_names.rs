@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use muster_proto::os_text::text_of;
 use muster_proto::{RelPath, os_text};
-use muster_study::paths::{normalize, text_of};
+use muster_study::paths::normalize;
 
 use super::{Ensemble, EnsembleError};
 use crate::arguments::Row;
@@ -81,7 +82,7 @@ impl Ensemble {
 /// current directory if that `is_free`, or else a path that leads up to the root and down again.
 fn relative_name(path: &str, is_free: impl Fn(&RelPath) -> bool) -> Option<RelPath> {
     let current_dir = std::env::current_dir().ok()?;
-    let absolute = current_dir.join(muster_study::paths::local_path(path));
+    let absolute = current_dir.join(muster_proto::os_text::local_path(path));
     let below = absolute.strip_prefix(&current_dir).ok();
     let below = below.and_then(|below| parse_name(&text_of(below)).ok());
     below.filter(is_free).or_else(|| {

@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 
 use muster_proto::os_text;
-use muster_study::paths::local_path;
+use muster_proto::os_text::local_path;
 use rustix::fs::FileType;
 
 use super::options::{file_option_values, other_option_values};

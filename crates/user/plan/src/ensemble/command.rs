@@ -5,7 +5,8 @@ use std::collections::HashSet;
 use std::path::Path;
 
 use muster_proto::os_text;
-use muster_study::paths::{local_path, normalize};
+use muster_proto::os_text::local_path;
+use muster_study::paths::normalize;
 
 use super::EnsembleSpec;
 use crate::arguments::{ArgumentSources, CommandPattern, PlaceholderText, is_shell_line};

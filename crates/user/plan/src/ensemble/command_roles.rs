@@ -8,8 +8,8 @@ use std::env;
 use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt;
 
+use muster_proto::os_text::local_path;
 use muster_proto::text::script::Redirection;
-use muster_study::paths::local_path;
 
 use super::Ensemble;
 use crate::arguments::{CommandWord, Row};

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use muster_host::clock::wall_ms;
+use muster_proto::sync::Locked as _;
 use muster_proto::task::DirectInput;
 use muster_proto::{HERE, RelPath, os_text};
 use muster_store::FileSystem;
@@ -51,7 +52,7 @@ impl Ensemble {
         let Some(staging) = &self.direct_inputs else {
             return Vec::new();
         };
-        let mut staging = staging.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut staging = staging.locked();
         let shared = self.shared_inputs.lock();
         let shared = shared.unwrap_or_else(PoisonError::into_inner);
         // With several argument lists, as in `::: a.dat b.dat ::: 1 2`, later tasks name the same

@@ -4,13 +4,14 @@ use std::path::{Path, PathBuf};
 
 use muster_proto::RelPath;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
+use muster_proto::os_text::printable;
 use muster_proto::task::InvalidArgv;
 use muster_proto::text::quantity::counted;
 
 use crate::arguments::InvalidArguments;
 use crate::command_files::TooLarge;
 use crate::sandbox_name::InvalidName;
-use crate::syntax::{Syntax, printable};
+use crate::syntax::Syntax;
 use crate::task_options::InvalidOption;
 
 /// The reason why the tasks cannot be built from the command line and its files.

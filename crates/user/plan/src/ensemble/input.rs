@@ -9,9 +9,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use muster_proto::os_text::local_path;
 use muster_proto::task::{Dependency, FileRef, InputFile, InputKind};
 use muster_store::glob::PathPattern;
-use muster_study::paths::{local_path, normalize};
+use muster_study::paths::normalize;
 
 use super::directory_files::list_current_dir;
 use super::generated_files::parse_piece;

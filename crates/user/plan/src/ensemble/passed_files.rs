@@ -15,12 +15,14 @@ use std::path::{Path, PathBuf};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::limits::PREDECESSORS_MAX;
 use muster_proto::numbering::Numbering;
+use muster_proto::os_text::local_path;
+use muster_proto::os_text::printable;
 use muster_proto::task::{Dependency, DependencyKind};
 use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
 use muster_proto::{RelPath, TaskId, os_text};
 use muster_store::glob::{PathPattern, is_pattern};
 use muster_study::dependency::TaskDependency;
-use muster_study::paths::{local_path, normalize, with_directories};
+use muster_study::paths::{normalize, with_directories};
 use muster_study::records::deliveries::Deliveries;
 use muster_study::records::recorded_tasks::{RecordedTasks, TaskInRun};
 
@@ -28,7 +30,7 @@ use super::step_merges::StepGraph;
 use super::{Ensemble, EnsembleError};
 use crate::arguments::{CommandWord, Row};
 use crate::command_files::parts_of;
-use crate::syntax::{Syntax, printable};
+use crate::syntax::Syntax;
 
 /// The predecessors' outputs that have not been downloaded to the current directory yet.
 #[derive(Debug, Default)]

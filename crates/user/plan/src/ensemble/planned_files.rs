@@ -1,8 +1,7 @@
 //! Lists the files that tasks would upload, without hashing them. Previews, warnings and change
 //! detection use this *plan*.
 
-use std::sync::PoisonError;
-
+use muster_proto::sync::Locked as _;
 use muster_study::sent_files::SentFiles;
 
 use super::{Ensemble, escape_pattern};
@@ -30,7 +29,7 @@ pub struct EnsembleTask<'a> {
 impl Ensemble {
     /// Returns the warnings about the command and its files that were added since the last call.
     pub fn take_warnings(&self) -> Vec<String> {
-        let mut pending = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.warnings.locked();
         let mut warnings = std::mem::take(&mut *pending);
         warnings.extend(self.file_finder.take_warnings());
         warnings

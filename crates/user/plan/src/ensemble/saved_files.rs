@@ -12,13 +12,13 @@ use std::path::{Path, PathBuf};
 
 use muster_proto::RelPath;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::os_text::printable;
 use muster_study::digest::truncate_digest;
 use muster_study::dirs;
 use muster_study::records::deliveries::{Deliveries, Delivery};
 
 use super::sandbox_files::SandboxFiles;
 use super::{Ensemble, EnsembleError, InputFiles};
-use crate::syntax::printable;
 
 impl Ensemble {
     /// Loads the list of files that earlier runs downloaded to this directory, if the tasks use

@@ -9,11 +9,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use muster_proto::limits::BATCH_MAX;
+use muster_proto::os_text::local_path;
+use muster_proto::os_text::text_of;
 use muster_proto::task::OutputLocation;
 use muster_store::FileError;
 use muster_store::glob::{ExcludedPaths, is_tool_directory};
 use muster_study::fingerprint::{self, Listing, join};
-use muster_study::paths::{local_path, normalize, text_of};
+use muster_study::paths::normalize;
 use muster_study::records::run_index::RunIndex;
 use muster_study::records::run_record::{EarlierSteps, RunEntry, RunStart};
 use muster_study::records::snapshots;

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use muster_proto::Digest;
+use muster_proto::sync::Locked as _;
 use muster_proto::wire::DataUnavailable;
 use muster_store::FileError;
 
@@ -51,7 +52,7 @@ impl Ensemble {
 
     /// Returns the known digests, keyed by `SITE:NAME/PATH`.
     pub fn site_digests(&self) -> MutexGuard<'_, BTreeMap<String, Digest>> {
-        self.site_inputs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.site_inputs.locked()
     }
 
     fn site_inputs_of(&self, position: u64) -> Vec<String> {

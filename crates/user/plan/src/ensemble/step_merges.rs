@@ -12,13 +12,14 @@ use std::path::Path;
 
 use muster_proto::limits::PREDECESSORS_MAX;
 use muster_proto::numbering::Numbering;
+use muster_proto::os_text::local_path;
 use muster_proto::task::{Dependency, DependencyKind, Merge, WHOLE_DIRECTORY};
 use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
 use muster_proto::{HERE, RelPath, TaskId};
 use muster_store::FileError;
 use muster_store::glob::{PathPattern, is_pattern};
 use muster_study::fingerprint::join;
-use muster_study::paths::{local_path, normalize};
+use muster_study::paths::normalize;
 use muster_study::records::recorded_tasks::{RecordedTasks, TaskInRun};
 use muster_study::records::run_record::EarlierSteps;
 

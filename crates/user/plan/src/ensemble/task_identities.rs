@@ -8,9 +8,9 @@ use std::env;
 use std::path::PathBuf;
 
 use muster_proto::os_text;
+use muster_proto::os_text::local_path;
 use muster_proto::task::OutputLocation;
 use muster_study::digest::short_digest;
-use muster_study::paths::local_path;
 
 use super::{Ensemble, EnsembleSpec, escape_pattern};
 use crate::arguments::{PlaceholderText, Row};

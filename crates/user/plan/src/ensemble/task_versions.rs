@@ -10,13 +10,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::env;
 
 use muster_proto::limits::BATCH_MAX;
+use muster_proto::os_text::local_path;
+use muster_proto::os_text::text_of;
 use muster_proto::task::OutputLocation;
 use muster_proto::text::script::Redirection;
 use muster_store::glob::{ExcludedPaths, is_pattern};
 use muster_study::digest::{short_digest, truncate_digest};
 use muster_study::fingerprint;
 use muster_study::fingerprint::{Directories, FileSet, InputState, Listing};
-use muster_study::paths::{local_path, text_of};
 use muster_study::records::run_record::RunStart;
 use muster_study::sent_files::SentFiles;
 

@@ -5,13 +5,13 @@ use std::io;
 use std::path::{self, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use muster_proto::os_text::local_path;
 use muster_proto::task::{
     Command, ExportedVariables, FailureLimit, FileRef, InputFile, InputKind, OutputLocation,
     OutputNeed, ReturnWhen, Template, WHOLE_DIRECTORY,
 };
 use muster_proto::{RelPath, os_text};
 use muster_store::glob::{ExcludedPaths, PathPattern, is_pattern};
-use muster_study::paths::local_path;
 
 use super::{
     InputSource, InvalidTask, NewInput, NewOutput, NewTask, check_template, default_template,

@@ -1,8 +1,9 @@
 //! Finds the files that the command of a library's single task names.
 
+use muster_proto::os_text::local_path;
 use muster_proto::task::Dependency;
 use muster_store::glob::ExcludedPaths;
-use muster_study::paths::{local_path, normalize};
+use muster_study::paths::normalize;
 use muster_study::sent_files::SentFiles;
 
 use super::{InputSource, InvalidTask, NewInput, NewTask};

@@ -6,9 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use muster_proto::limits::{LISTED_BYTES_MAX, LISTED_FILES_MAX};
+use muster_proto::sync::Locked as _;
 use muster_proto::task::{FileRef, InputFile, InputKind, TaskBody};
 use muster_proto::{Digest, HERE, RelPath};
 use muster_store::FileError;
@@ -56,7 +57,7 @@ impl TaskInputs {
             }
         }
         let archived = take_archived(&mut specs);
-        let mut cache = self.lock();
+        let mut cache = self.inputs.locked();
         let mut files = Vec::with_capacity(specs.len());
         let mut body = TaskBody::default();
         let mut uploads: Vec<QueueInput> = Vec::with_capacity(specs.len());
@@ -103,11 +104,7 @@ impl TaskInputs {
 
     /// Releases the in-memory buffers of a task that is not submitted.
     pub fn release_buffers(&self, buffers: Vec<Digest>) {
-        self.lock().release_buffers(buffers);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, QueueInputs> {
-        self.inputs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inputs.locked().release_buffers(buffers);
     }
 }
 

@@ -1,7 +1,6 @@
 //! Parses `--max-fails`.
 
-use std::hash::{BuildHasher, RandomState};
-
+use muster_host::random_number;
 use muster_proto::task;
 
 /// The value of `--max-fails`.
@@ -22,7 +21,7 @@ impl FailureLimit {
 
     /// Returns the limit that the master enforces on one new group of `total` tasks.
     pub fn for_master(self, total: u64, keeps_running: bool) -> task::FailureLimit {
-        let command = RandomState::new().hash_one(std::process::id());
+        let command = random_number();
         task::FailureLimit { command, tolerated: self.of(total), keeps_running }
     }
 }

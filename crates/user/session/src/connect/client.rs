@@ -9,13 +9,13 @@
 //! [`ClientOptions::reconnect_timeout`]. They also fail if the master was restored from a backup
 //! that lacks one of this client's tasks.
 
-use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use muster_host::random_number;
 use muster_host::tasks::{BoxFuture, Tasks};
 use muster_proto::certificates::as_project_owner;
 use muster_proto::limits::BATCH_MAX;
@@ -181,11 +181,8 @@ impl Client {
                 user: options.credentials.peer().clone(),
                 address: options.address,
                 requests,
-                submits: Mutex::new(SubmitSequence {
-                    session: RandomState::new().hash_one(0),
-                    sequence: 0,
-                }),
-                session_key: RandomState::new().hash_one(1),
+                submits: Mutex::new(SubmitSequence { session: random_number(), sequence: 0 }),
+                session_key: random_number(),
                 files,
                 next_request_id: AtomicU64::new(0),
                 writable_storage: Mutex::default(),

@@ -8,11 +8,12 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Pattern};
 use muster_proto::certificates::derived_lifetime_ms;
+use muster_proto::sync::Locked as _;
 use muster_proto::wire::{CloseCode, Frame};
 use muster_proto::{Peer, Role};
 use muster_study::dirs;
@@ -52,7 +53,7 @@ pub fn catalog(keys: Option<&Path>) -> Option<Vec<String>> {
 pub fn projects(keys: Option<&Path>) -> Vec<String> {
     // The key directory of the last call, and the project names that it found.
     static KNOWN: Mutex<Option<(Option<PathBuf>, Vec<String>)>> = Mutex::new(None);
-    let mut cache = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut cache = KNOWN.locked();
     if let Some((_, names)) =
         cache.as_ref().filter(|(cached_keys, _)| cached_keys.as_deref() == keys)
     {

@@ -2,13 +2,14 @@
 
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use muster_host::clock::wall_ms;
 use muster_host::runtime::limits::spawn_thread;
+use muster_proto::sync::Locked as _;
 use muster_transport::keys::block_on;
 use muster_transport::route::{RouteRequest, SshRoute};
 use tokio::time::sleep;
@@ -26,7 +27,7 @@ pub(super) fn ensure_open(keys: &Path) {
     let Some(login) = &route.settings.login else {
         return;
     };
-    let mut failed_at_ms = FAILED_AT_MS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut failed_at_ms = FAILED_AT_MS.locked();
     if wall_ms().abs_diff(*failed_at_ms) < RETRY_AFTER_MS
         || block_on(route.query_tunnel(&RouteRequest::Ping)).is_ok_and(|reply| reply.is_ok())
     {

@@ -4,11 +4,11 @@
 //! random number.
 
 use std::fs;
-use std::hash::{BuildHasher, RandomState};
 use std::os::fd::BorrowedFd;
 use std::sync::LazyLock;
 
 use muster_host::clock::wall_ms;
+use muster_host::random_number;
 use muster_proto::TaskId;
 use muster_store::publish::{is_temporary_name, temporary_name};
 use muster_study::digest::short_digest;
@@ -19,7 +19,7 @@ use rustix::process::{Pid, test_kill_process};
 
 /// Returns a name that nobody can predict.
 pub(crate) fn new_name(TaskId(task): TaskId) -> String {
-    let random = RandomState::new().hash_one(task);
+    let random = random_number();
     temporary_name(format_args!("{}-{}-{task}-{random:x}", *HOST, std::process::id()))
 }
 

@@ -14,6 +14,7 @@ use muster_plan::library::{
 use muster_plan::task_options::{OptionValue, parse_update};
 use muster_proto::TaskId;
 use muster_proto::limits::{PREDECESSORS_MAX, SANDBOX_FILES_MAX};
+use muster_proto::sync::Locked as _;
 use muster_proto::task::{TaskBody, Template};
 use muster_proto::wire::OutputSource;
 use muster_store::glob::ExcludedPaths;
@@ -121,7 +122,7 @@ impl QueueHandle {
 
     /// Returns the interned template that equals `template`, adding it if there is none.
     fn intern_template(&self, template: &Arc<Template>) -> Arc<Template> {
-        let mut interned = self.templates.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut interned = self.templates.locked();
         if let Some(equal) = interned.iter().find(|interned| *interned == template) {
             return Arc::clone(equal);
         }
@@ -306,7 +307,7 @@ impl QueueHandle {
     /// Submits the pending tasks, and closes the connection. Does nothing in a forked process.
     pub fn close(&self) {
         if self.check_not_forked().is_ok() {
-            let open = self.open.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let open = self.open.locked().take();
             drop(open);
         }
     }

@@ -5,10 +5,11 @@
 
 use std::collections::HashMap;
 use std::io::{self, IsTerminal as _, Write as _};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use muster_plan::library::{CheckedOptions, NewTask};
 use muster_proto::outcome::Outcome;
+use muster_proto::sync::Locked as _;
 use muster_proto::task::Command;
 use muster_proto::text::quantity::counted;
 
@@ -88,7 +89,7 @@ impl QueueNotes {
     }
 
     fn lock(&self) -> MutexGuard<'_, Notes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 }
 

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_plan::destinations::{OutputDestination, find_declared, split_file_name};
+use muster_proto::os_text::text_of;
 use muster_proto::outcome::{DropReason, Failure, Outcome, OutcomeKind, ResourceUsage, RunResult};
 use muster_proto::{AttemptNo, RelPath, Span};
 use muster_study::dirs;
-use muster_study::paths::text_of;
 use muster_study::records::run_record::{PlannedTask, RunStart, TaskEntry};
 
 use super::TaskError;

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 
 use muster_plan::library::{NewTask, parse_name};
 use muster_proto::TaskId;
+use muster_proto::os_text::text_of;
 use muster_proto::task::{Dependency, DependencyKind, Merge, WHOLE_DIRECTORY};
-use muster_study::paths::{normalize, text_of};
+use muster_study::paths::normalize;
 
 use super::QueueState;
 

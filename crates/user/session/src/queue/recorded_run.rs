@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use muster_host::clock::wall_ms;
 use muster_host::runtime::{join_blocking, spawn_blocking};
@@ -13,6 +13,7 @@ use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::earlier_work::Resumed;
 use muster_proto::submit::OutputDir;
+use muster_proto::sync::Locked as _;
 use muster_study::dirs;
 use muster_study::records::run_record::RunStart;
 use muster_study::signer::Signer;
@@ -183,7 +184,7 @@ pub(super) fn add_submitted(client: &Client, tasks: &[(TaskId, RunTask)]) {
 
 impl QueueRun {
     pub(super) fn submitter(&self) -> MutexGuard<'_, Submitter> {
-        self.submitter.lock().unwrap_or_else(PoisonError::into_inner)
+        self.submitter.locked()
     }
 }
 

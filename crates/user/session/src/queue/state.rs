@@ -14,7 +14,7 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{Sender, SyncSender};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -24,6 +24,7 @@ use muster_plan::library::MapDirectory;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::numbering::TaskIdentity;
 use muster_proto::reason::{Explanation, Sentence};
+use muster_proto::sync::Locked as _;
 use muster_proto::task::{DataPlace, FileRef, SiteDestination, TaskBody, Template};
 use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
 use muster_proto::wire::{
@@ -227,15 +228,10 @@ impl Diagnostic for QueueFailed {
 }
 
 impl QueueState {
-    fn lock(&self) -> MutexGuard<'_, StateFields> {
-        // Ignore poisoning, because the state is consistent after every statement.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Resumes a project in which earlier processes submitted the tasks up to `last_earlier`. The
     /// outcomes of the `pending` tasks have not been delivered yet.
     pub fn resume(&self, last_earlier: TaskId, pending: BTreeMap<TaskId, LoggedSubmission>) {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         state.last_number = last_earlier.0;
         state.last_earlier = last_earlier;
         state.id_map = TaskIdMap::with_earlier(last_earlier);
@@ -247,13 +243,13 @@ impl QueueState {
 
     /// Returns whether there are earlier keyed tasks that this queue does not wait for.
     pub(super) fn has_dormant_tasks(&self) -> bool {
-        !self.lock().dormant.is_empty()
+        !self.state.locked().dormant.is_empty()
     }
 
     /// Starts waiting for the earlier keyed tasks. Does nothing once the application has submitted
     /// a keyed task.
     pub fn await_dormant_tasks(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         if !state.dormant.is_empty() {
             let dormant = std::mem::take(&mut state.dormant);
             state.await_earlier(dormant);
@@ -264,25 +260,25 @@ impl QueueState {
     /// Records that the application has taken a task's result, so that the task's key is released
     /// when the queue closes.
     pub fn mark_taken(&self, task: TaskId) {
-        self.lock().taken.insert(task);
+        self.state.locked().taken.insert(task);
     }
 
     /// Keeps all keys after the queue closes, so that an application that has failed can reuse the
     /// results when it runs again.
     pub fn keep_keys(&self) {
-        self.lock().keeps_keys = true;
+        self.state.locked().keeps_keys = true;
     }
 
     /// Returns the tasks whose results the application has taken, or an empty set after
     /// `keep_keys`.
     pub(super) fn taken_tasks(&self) -> TaskSet {
-        let state = self.lock();
+        let state = self.state.locked();
         if state.keeps_keys { TaskSet::default() } else { state.taken.clone() }
     }
 
     /// Reserves the number of the next task.
     pub fn reserve_number(&self) -> u64 {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         state.last_number += 1;
         state.last_number
     }
@@ -291,7 +287,10 @@ impl QueueState {
     pub fn reserve_in_run(&self, run: &Arc<QueueRun>, row: u64) -> u64 {
         let number = self.reserve_number();
         if let Some(position) = run.ensemble.position_of(row) {
-            self.lock().run_tasks.insert(number, RunTask { run: Arc::clone(run), position });
+            self.state
+                .locked()
+                .run_tasks
+                .insert(number, RunTask { run: Arc::clone(run), position });
         }
         number
     }
@@ -301,7 +300,7 @@ impl QueueState {
         &self,
         (first, last): TaskRange,
     ) -> Vec<(u64, Vec<OutputDestination>)> {
-        let state = self.lock();
+        let state = self.state.locked();
         let open = state.tasks.range(first.0..).take_while(|(number, _)| **number <= last.0);
         open.map(|(number, task)| (*number, task.destinations.clone())).collect()
     }
@@ -312,15 +311,15 @@ impl QueueState {
     }
 
     pub(super) fn run_task(&self, number: u64) -> Option<RunTask> {
-        self.lock().run_tasks.get(&number).cloned()
+        self.state.locked().run_tasks.get(&number).cloned()
     }
 
     pub(super) fn take_run_task(&self, number: u64) -> Option<RunTask> {
-        self.lock().run_tasks.remove(&number)
+        self.state.locked().run_tasks.remove(&number)
     }
 
     pub(super) fn set_left_at_master(&self, task: TaskId, is_left: bool) {
-        let tasks = &mut self.lock().left_at_master;
+        let tasks = &mut self.state.locked().left_at_master;
         if is_left {
             tasks.insert(task);
         } else {
@@ -333,7 +332,7 @@ impl QueueState {
     /// # Errors
     /// Fails if the connection has failed.
     pub fn send_request(&self, request: QueueRequest) -> Result<(), QueueFailed> {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         if let Some(failure) = &state.failure {
             return Err(failure.clone());
         }
@@ -371,7 +370,7 @@ impl QueueState {
                 submitted_ms: wall_ms(),
                 ..OpenQueueTask::default()
             };
-            self.lock().tasks.insert(number, open_task);
+            self.state.locked().tasks.insert(number, open_task);
             self.register(&[number], &[(task, task)]);
         }
     }
@@ -379,7 +378,7 @@ impl QueueState {
     /// Maps the queue's task `number` to a `task` that an earlier process submitted. Returns false
     /// if this queue has already received that task's outcome.
     pub(super) fn reuse_earlier(&self, number: u64, task: TaskId) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         if task > state.last_earlier {
             state.newly_registered.push((task, task));
         } else if !state.earlier.contains_key(&task) {
@@ -393,13 +392,13 @@ impl QueueState {
 
     /// Removes and returns the tasks that were registered or adopted since the last call.
     pub(super) fn take_newly_registered(&self) -> Vec<TaskRange> {
-        std::mem::take(&mut self.lock().newly_registered)
+        std::mem::take(&mut self.state.locked().newly_registered)
     }
 
     /// Fails the tasks whose outcomes another command has collected.
     pub(super) fn fail_collected_elsewhere(&self, collected: &TaskSet) {
         for task in collected.ranges().flat_map(tasks_of) {
-            let mut state = self.lock();
+            let mut state = self.state.locked();
             let number = state.numbers.remove(&task);
             state.earlier_untaken_count -= u64::from(state.earlier.remove(&task).is_some());
             drop(state);
@@ -411,12 +410,12 @@ impl QueueState {
 
     /// Removes and returns all requests, oldest first.
     pub fn take_requests(&self) -> Vec<QueueRequest> {
-        std::mem::take(&mut self.lock().requests)
+        std::mem::take(&mut self.state.locked().requests)
     }
 
     /// Records that the tasks `numbers` have the ids of `ranges`, in order.
     pub fn register(&self, numbers: &[u64], ranges: &[TaskRange]) {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         for (number, task) in numbers.iter().zip(ranges.iter().copied().flat_map(tasks_of)) {
             state.register(*number, task);
         }
@@ -427,7 +426,7 @@ impl QueueState {
 
     /// Records the identities of submitted tasks, if `take_new_ids` has enabled collection.
     pub(super) fn add_new_ids(&self, ids: impl Iterator<Item = (u64, TaskIdentity)>) {
-        if let Some(new_ids) = &mut self.lock().new_ids {
+        if let Some(new_ids) = &mut self.state.locked().new_ids {
             new_ids.extend(ids);
         }
     }
@@ -435,14 +434,14 @@ impl QueueState {
     /// Returns the numbers and identities of the tasks submitted since the last call. The first
     /// call enables collection.
     pub fn take_new_ids(&self) -> Vec<(u64, TaskIdentity)> {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         state.new_ids.replace(Vec::new()).unwrap_or_default()
     }
 
     /// Returns the ids of the tasks whose outcomes have not arrived, optionally limited to
     /// `numbers`.
     pub fn open_tasks(&self, numbers: Option<&[u64]>) -> Vec<TaskRange> {
-        let state = self.lock();
+        let state = self.state.locked();
         let mut tasks: Vec<TaskId> = match numbers {
             None => return to_ranges(state.numbers.keys().copied()),
             Some(numbers) => numbers.iter().filter_map(|number| state.task_id(*number)).collect(),
@@ -454,7 +453,7 @@ impl QueueState {
 
     /// Returns the open tasks that have uploaded inputs.
     pub(super) fn tasks_with_inputs(&self) -> TaskSet {
-        let state = self.lock();
+        let state = self.state.locked();
         let tasks = state.tasks.values().filter(|open| open.has_inputs);
         tasks.filter_map(|open| Some((open.task?, open.task?))).collect()
     }
@@ -462,7 +461,7 @@ impl QueueState {
     /// Replaces the task numbers in a task's dependencies with the master's ids. Fails with the
     /// first number that has no id.
     pub(super) fn resolve_dependencies(&self, number: u64, body: &mut TaskBody) -> Result<(), u64> {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         state.id_map.resolve(body)?;
         if let Some(open_task) = state.tasks.get_mut(&number) {
             let outputs =
@@ -475,17 +474,17 @@ impl QueueState {
 
     /// Returns the number of an open task.
     pub(super) fn number_of(&self, task: TaskId) -> Option<u64> {
-        self.lock().numbers.get(&task).copied()
+        self.state.locked().numbers.get(&task).copied()
     }
 
     /// Returns the id of an open or earlier task.
     pub fn task_id(&self, number: u64) -> Option<TaskId> {
-        self.lock().task_id(number)
+        self.state.locked().task_id(number)
     }
 
     /// Requests that these outputs are followed while their task runs.
     pub fn watch_outputs(&self, number: u64, outputs: Vec<WatchedOutput>) {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         if state.tasks.contains_key(&number) && !outputs.is_empty() {
             state.watched_outputs.insert(number, outputs);
             drop(state);
@@ -495,14 +494,14 @@ impl QueueState {
 
     /// Returns whether any outputs are copied while their tasks run.
     pub fn has_watched_outputs(&self) -> bool {
-        !self.lock().watched_outputs.is_empty()
+        !self.state.locked().watched_outputs.is_empty()
     }
 
     /// Returns the tasks whose live output is polled next. There are three groups: the `running`
     /// tasks; the first waiting tasks, which usually start next; and a rotating window of the
     /// waiting tasks after `last_polled`.
     pub(super) fn watched_tasks(&self, running: &[u64], last_polled: u64) -> Vec<WatchedTask> {
-        let state = self.lock();
+        let state = self.state.locked();
         let waiting_after = |number: u64| {
             let after = state.watched_outputs.range(number + 1..).map(|(number, _)| *number);
             after.filter(|number| running.binary_search(number).is_err()).take(WAITING_TASKS_POLLED)
@@ -526,7 +525,7 @@ impl QueueState {
     /// # Errors
     /// Fails if the application has not consumed the earlier output.
     pub(super) fn add_live_output(&self, part: LiveChunk) -> io::Result<()> {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         if state.live_output.len() >= LIVE_CHUNKS_MAX {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -538,23 +537,23 @@ impl QueueState {
 
     /// Removes and returns what running tasks have written since the last call.
     pub fn take_live_output(&self) -> Vec<LiveChunk> {
-        std::mem::take(&mut self.lock().live_output)
+        std::mem::take(&mut self.state.locked().live_output)
     }
 
     /// Returns whether any task of this process has no outcome yet.
     pub(super) fn has_open_tasks(&self) -> bool {
-        !self.lock().tasks.is_empty()
+        !self.state.locked().tasks.is_empty()
     }
 
     /// Returns whether the task with this id is open.
     pub fn is_open(&self, task: TaskId) -> bool {
-        self.lock().numbers.contains_key(&task)
+        self.state.locked().numbers.contains_key(&task)
     }
 
     /// Ends a task whose outcome has arrived; returns its record. Returns `None` if the task does
     /// not belong to this queue or is not registered yet.
     pub fn end_task(&self, task: TaskId) -> Option<(QueueTaskRecord, Vec<OutputDestination>)> {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         let (number, open_task) = match state.numbers.remove(&task) {
             Some(number) => (number, state.tasks.remove(&number)?),
             // An earlier task's number equals its id.
@@ -566,7 +565,7 @@ impl QueueState {
     /// Fails a task whose outcome will never arrive, for example because it was not submitted.
     pub fn fail_task(&self, number: u64, error: TaskError) {
         self.release_from_run(number);
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         let open_task = state.tasks.remove(&number).unwrap_or_default();
         let (record, _) = state.end(number, open_task);
         drop(state);
@@ -575,7 +574,7 @@ impl QueueState {
 
     /// Adds finished tasks for the application to take.
     pub fn add_ended(&self, ended: Vec<EndedTask>) {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         for ended in ended {
             let Some(channel) = state.redirected.remove(&ended.record.number) else {
                 state.ready.push_back(ended);
@@ -595,7 +594,7 @@ impl QueueState {
     /// Wakes the threads and async callers that wait for an ended task.
     pub fn wake_waiters(&self) {
         self.task_ended.notify_all();
-        let wakers = std::mem::take(&mut self.lock().wakers);
+        let wakers = std::mem::take(&mut self.state.locked().wakers);
         wakers.into_iter().for_each(Waker::wake);
     }
 
@@ -604,7 +603,7 @@ impl QueueState {
     /// # Errors
     /// Fails if no task has ended and the connection has failed.
     pub fn poll_ended(&self, waker: &Waker) -> Poll<Result<EndedTask, QueueFailed>> {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         if let Some(ended) = state.take_ended() {
             return Poll::Ready(Ok(ended));
         }
@@ -621,8 +620,8 @@ impl QueueState {
     /// [`take_ended`](Self::take_ended). `None` removes the redirection.
     pub fn redirect(&self, number: u64, channel: Option<Sender<EndedTask>>) {
         match channel {
-            Some(channel) => self.lock().redirected.insert(number, channel),
-            None => self.lock().redirected.remove(&number),
+            Some(channel) => self.state.locked().redirected.insert(number, channel),
+            None => self.state.locked().redirected.remove(&number),
         };
     }
 
@@ -633,7 +632,8 @@ impl QueueState {
     pub fn wait_for_redirected(&self, count: u64, timeout: Duration) -> Result<(), QueueFailed> {
         let is_waiting =
             |state: &mut StateFields| state.redirected_count <= count && state.failure.is_none();
-        let wait_result = self.task_ended.wait_timeout_while(self.lock(), timeout, is_waiting);
+        let wait_result =
+            self.task_ended.wait_timeout_while(self.state.locked(), timeout, is_waiting);
         let (state, _) = wait_result.unwrap_or_else(PoisonError::into_inner);
         match &state.failure {
             Some(failure) if state.redirected_count <= count => Err(failure.clone()),
@@ -650,7 +650,8 @@ impl QueueState {
         let has_results =
             |state: &StateFields| !state.ready.is_empty() || !state.live_output.is_empty();
         let is_waiting = |state: &mut StateFields| !has_results(state) && state.failure.is_none();
-        let wait_result = self.task_ended.wait_timeout_while(self.lock(), timeout, is_waiting);
+        let wait_result =
+            self.task_ended.wait_timeout_while(self.state.locked(), timeout, is_waiting);
         let (state, _) = wait_result.unwrap_or_else(PoisonError::into_inner);
         match &state.failure {
             Some(failure) if !has_results(&state) => Err(failure.clone()),
@@ -661,13 +662,13 @@ impl QueueState {
     /// Removes and returns up to `count_max` ended tasks. The application accepts each task after
     /// processing it.
     pub fn take_ended(&self, count_max: usize) -> Vec<EndedTask> {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         std::iter::from_fn(|| state.take_ended()).take(count_max).collect()
     }
 
     /// Accepts outcomes, so that the master may remove them.
     pub fn accept_outcomes(&self, tasks: impl IntoIterator<Item = TaskId>) {
-        self.lock().accepted.extend(tasks);
+        self.state.locked().accepted.extend(tasks);
         self.outcomes_accepted.notify_one();
     }
 
@@ -684,7 +685,7 @@ impl QueueState {
 
     /// Removes and returns the accepted outcomes that are not acknowledged yet.
     pub fn take_accepted(&self) -> Vec<TaskId> {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         let mut tasks = std::mem::take(&mut state.accepted);
         tasks.retain(|task| !state.left_at_master.contains(*task));
         tasks
@@ -692,20 +693,20 @@ impl QueueState {
 
     /// Returns whether the task with this number is open.
     pub fn has_open_task(&self, number: u64) -> bool {
-        self.lock().tasks.contains_key(&number)
+        self.state.locked().tasks.contains_key(&number)
     }
 
     /// Returns the number of tasks of earlier processes whose outcome has not been taken.
     pub fn earlier_pending_count(&self) -> u64 {
-        let state = self.lock();
+        let state = self.state.locked();
         state.earlier_untaken_count + state.dormant.len() as u64
     }
 
     /// Records that the connection has ended, for this reason.
     pub fn fail(&self, reason: QueueFailed) {
-        let run_tasks = std::mem::take(&mut self.lock().run_tasks);
+        let run_tasks = std::mem::take(&mut self.state.locked().run_tasks);
         drop(run_tasks);
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         state.failure.get_or_insert(reason);
         // Drop the requests, which wakes the callers that wait for their replies.
         state.requests.clear();
@@ -715,7 +716,7 @@ impl QueueState {
 
     /// Returns why the connection has ended.
     pub fn failure(&self) -> QueueFailed {
-        let failure = self.lock().failure.clone();
+        let failure = self.state.locked().failure.clone();
         failure.unwrap_or_else(|| QueueFailed::new("the queue is closed"))
     }
 }

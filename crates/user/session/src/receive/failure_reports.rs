@@ -123,7 +123,7 @@ impl FailureReports {
             let _ = writeln!(text, " {} did not start: {error}", format_task_numbers(tasks));
         }
         if !self.ungrouped.is_empty() {
-            let count = counted(count(&self.ungrouped), "more task");
+            let count = counted(self.ungrouped.len(), "more task");
             let _ = writeln!(
                 text,
                 " {count} failed in other ways: {}",
@@ -166,7 +166,7 @@ impl FailureReports {
 impl FailureGroup {
     fn describe(&self) -> String {
         let first = format!("{}{}", self.headline, self.last_lines);
-        let count = count(&self.tasks);
+        let count = self.tasks.len();
         if count == 1 {
             return first;
         }
@@ -220,10 +220,6 @@ impl Cause {
             | Failure::Overlapped => Cause::Exact(failure.clone()),
         }
     }
-}
-
-fn count(tasks: &TaskSet) -> u64 {
-    tasks.ranges().map(|(first, last)| last.0 - first.0 + 1).sum()
 }
 
 fn format_task_numbers(tasks: &TaskSet) -> String {

@@ -11,7 +11,8 @@ mod unmatched_patterns;
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_plan::ensemble::EnsembleTask;
-use muster_plan::syntax::{Syntax, format_list, printable};
+use muster_plan::syntax::{Syntax, format_list};
+use muster_proto::os_text::printable;
 use muster_proto::outcome::RunResult;
 use muster_proto::task_set::{TaskSet, describe_tasks};
 use muster_proto::text::quantity::counted;

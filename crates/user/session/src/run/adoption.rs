@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use muster_proto::diagnostic::CommandError;
+use muster_proto::os_text::local_path;
 use muster_proto::outcome::Outcome;
 use muster_proto::task_set::{TaskSet, describe_tasks};
 use muster_proto::text::quantity::counted;
 use muster_proto::wire::{KnownState, UpdateTasks, Updated};
 use muster_proto::{TaskId, tagged};
-use muster_study::paths::local_path;
 use muster_study::records::run_record::{KeptOutputs, PlannedTask, TaskEntry};
 use muster_study::records::submitted_tasks::RunPart;
 

@@ -7,10 +7,10 @@ use std::path::{Component, PathBuf};
 use muster_host::clock::wall_ms;
 use muster_plan::syntax::{Syntax, format_list};
 use muster_proto::diagnostic::CommandError;
+use muster_proto::os_text::local_path;
 use muster_proto::task_set::TaskSet;
 use muster_proto::text::quantity::counted;
 use muster_study::dirs;
-use muster_study::paths::local_path;
 use muster_study::study::Settlements;
 
 use super::UnnamedChanges;

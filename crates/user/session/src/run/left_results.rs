@@ -13,13 +13,13 @@ use std::sync::Arc;
 
 use muster_plan::arguments::PlaceholderText;
 use muster_plan::ensemble::Ensemble;
+use muster_proto::os_text::local_path;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile, RunResult};
 use muster_proto::task::{Argv, direct_output_path};
 use muster_proto::{AttemptNo, Digest, Epoch, TaskId};
 use muster_store::content::{SmallFiles, hash_open_file};
 use muster_store::{ContentStore, DirLock};
 use muster_study::dirs;
-use muster_study::paths::local_path;
 
 use crate::scratch::Scratch;
 

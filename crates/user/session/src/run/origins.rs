@@ -11,12 +11,12 @@ use std::sync::Arc;
 use muster_plan::destinations::{Destinations, OutputDestination};
 use muster_plan::ensemble::Ensemble;
 use muster_proto::logs::task_record::TaskRecord;
+use muster_proto::os_text::local_path;
+use muster_proto::os_text::text_of;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
 use muster_proto::task::WHOLE_DIRECTORY;
-use muster_proto::text::escape::escape_control;
 use muster_proto::{TaskId, os_text};
 use muster_study::file_time::to_ms;
-use muster_study::paths::{local_path, text_of};
 use muster_study::records::recorded_tasks::{RecordedTasks, TaskInRun};
 use muster_study::records::submitted_tasks::RunPart;
 use muster_study::signer::{Signer, locate};
@@ -188,7 +188,7 @@ impl Origins {
         let output_dir = outcome.output_dir.as_ref().filter(|dir| !dir.path.is_empty())?;
         let local_dir = locate(output_dir, self.signer.as_ref());
         if local_dir.is_none() && !std::mem::replace(&mut self.has_noted_foreign_dir, true) {
-            let path = escape_control(&os_text::display(&output_dir.path));
+            let path = os_text::printable(&output_dir.path);
             self.notes.push(format!("--output-dir {path} was given on another computer; outputs go to the current directory"));
         }
         local_dir
@@ -209,7 +209,7 @@ impl Origins {
             && directory != self.current_dir
             && !std::mem::replace(&mut self.has_noted_origin, true)
         {
-            let directory = escape_control(&os_text::display(directory));
+            let directory = os_text::printable(directory);
             self.notes.push(match destination {
                 Some(_) => {
                     format!("outputs go to the directories where their tasks were submitted, such as {directory}")

@@ -3,7 +3,7 @@
 use muster_migrate::run_record::{Input, InputDigests, InputSummary};
 use muster_plan::directory_entries::entries_below;
 use muster_plan::ensemble::{Ensemble, Fingerprinter};
-use muster_study::paths::local_path;
+use muster_proto::os_text::local_path;
 
 /// Keeps the digests of the inputs that all tasks share.
 #[derive(Debug, Default)]

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use muster_host::clock::wall_ms;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::os_text::text_of;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
 use muster_proto::task_set::TaskSet;
 use muster_study::dirs;
-use muster_study::paths::text_of;
 use muster_study::records::run_record::KeptOutputs;
 
 use super::KeptAt;

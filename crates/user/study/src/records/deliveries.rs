@@ -198,7 +198,9 @@ impl Deliveries {
     /// Reads the deliveries of the runs that were started in `directory`.
     pub fn of_directory(state_dir: &Path, directory: &Path) -> Result<Deliveries, FileError> {
         let mut deliveries = Deliveries::default();
-        for record in RunIndex::open(state_dir).records_in(&crate::paths::text_of(directory)) {
+        for record in
+            RunIndex::open(state_dir).records_in(&muster_proto::os_text::text_of(directory))
+        {
             deliveries.add_record(record?)?;
         }
         Ok(deliveries)

@@ -14,12 +14,12 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use muster_proto::os_text::text_of;
 use muster_store::FileError;
 
 use super::run_record::{RECORDS_DIR, RunEntry, RunRecord, numbered_entries, run_numbers};
 use crate::digest::short_digest;
 use crate::dirs;
-use crate::paths::text_of;
 
 /// The index of one state directory.
 #[derive(Debug)]

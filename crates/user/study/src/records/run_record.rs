@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_migrate::run_record::{InputSummary, convert_entry};
+use muster_proto::os_text::local_path;
+use muster_proto::os_text::text_of;
 use muster_proto::outcome::{ReturnedFile, RunResult};
 use muster_proto::submit::SubmitKey;
 use muster_proto::task::{DataPlace, FileRef, SiteDestination};
@@ -23,7 +25,7 @@ use crate::dependency::TaskDependency;
 use crate::digest::truncate_digest;
 use crate::file_time::{FileTime, file_system_time, to_ms};
 use crate::fingerprint::{FileSet, Listing, TouchedFile};
-use crate::paths::{local_path, normalize, text_of};
+use crate::paths::normalize;
 use crate::records::remembered_submits::SubmitContext;
 use crate::records::run_index;
 use crate::records::snapshots::{self, DirectoryChanges};

@@ -21,6 +21,8 @@ use std::sync::Arc;
 
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::{Numbering, TaskIdentity};
+use muster_proto::os_text::local_path;
+use muster_proto::os_text::text_of;
 use muster_proto::submit::RowRange;
 use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
 use muster_proto::{Incarnation, MasterId, TaskId};
@@ -28,7 +30,6 @@ use muster_store::FileError;
 use serde::{Deserialize, Serialize};
 
 use crate::file_time::{FileTime, file_system_time};
-use crate::paths::{local_path, text_of};
 use crate::records::last_submit::LastSubmit;
 use crate::records::last_wait::LastWaits;
 use crate::records::run_record::RECORDS_DIR;

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use muster_plan::arguments::plain_text;
+use muster_proto::os_text::local_path;
 use muster_session::FileError;
-use muster_study::paths::local_path;
 
 use super::compare::PairResult;
 

@@ -2,13 +2,14 @@
 
 use std::fmt;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
 use muster_host::clock::Clock;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::sync::Locked as _;
 use rustix::process::Signal;
 
 use super::{ChildProcesses, JobEnd, MasterQueue, WorkflowJob, WorkflowJobEvent, send_interrupts};
@@ -161,7 +162,7 @@ fn compute_blocks(
     events: &Sender<WorkflowJobEvent>,
 ) {
     loop {
-        let next = block_receiver.lock().unwrap_or_else(PoisonError::into_inner).recv();
+        let next = block_receiver.locked().recv();
         let Ok((number, compute)) = next else {
             return;
         };

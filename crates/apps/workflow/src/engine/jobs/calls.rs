@@ -5,9 +5,10 @@ use std::io::Read as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
+use muster_proto::sync::Locked as _;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::local::describe_exit;
@@ -40,14 +41,14 @@ impl ChildProcesses {
         let format_error = |error| format!("{}: {error}", program.display());
         let mut child = command.spawn().map_err(format_error)?;
         let pid = Pid::from_child(&child);
-        self.lock().push(pid);
+        self.running.locked().push(pid);
         if self.is_stopped() {
             kill_process_group(pid, Signal::TERM).ok();
         }
         let mut output = Vec::new();
         let read_result = child.stdout.take().map(|mut pipe| pipe.read_to_end(&mut output));
         let status = child.wait();
-        self.lock().retain(|running| *running != pid);
+        self.running.locked().retain(|running| *running != pid);
         read_result.transpose().map_err(format_error)?;
         let status = status.map_err(format_error)?;
         if status.success() { Ok(output) } else { Err(describe_exit(status)) }
@@ -56,7 +57,7 @@ impl ChildProcesses {
     /// Sends `signal` to all running programs. Programs started later get SIGTERM at once.
     pub fn stop_all(&self, signal: Signal) {
         self.is_stopped.store(true, Ordering::SeqCst);
-        for pid in self.lock().iter() {
+        for pid in self.running.locked().iter() {
             // Ignore a failure, because the process may have exited already.
             kill_process_group(*pid, signal).ok();
         }
@@ -65,9 +66,5 @@ impl ChildProcesses {
     /// Returns whether `stop_all` has been called.
     pub fn is_stopped(&self) -> bool {
         self.is_stopped.load(Ordering::SeqCst)
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Pid>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

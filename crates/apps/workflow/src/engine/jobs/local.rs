@@ -1,8 +1,10 @@
 //! Runs a workflow's jobs as local processes, in the user's directory or in a temporary sandbox
 //! inside it.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Sender};
@@ -115,10 +117,9 @@ impl LocalJobs {
         let sandbox = job.needs_local_sandbox.then(|| LocalSandbox::create(&job)).transpose()?;
         let mut command = Command::new("/bin/sh");
         let text = [AWAIT_RELEASE.as_bytes(), &os_text::decode(&job.command)].concat();
-        command.arg("-c").arg(as_os(&text));
+        command.arg("-c").arg(OsStr::from_bytes(&text));
         let variables = job.environment.iter();
-        command
-            .envs(variables.map(|(name, value)| (name, as_os(&os_text::decode(value)).to_owned())));
+        command.envs(variables.map(|(name, value)| (name, os_text::local_path(value))));
         if let Some(sandbox) = &sandbox {
             command.current_dir(sandbox.path());
         }
@@ -154,10 +155,6 @@ impl LocalJobs {
             kill_process_group(process, signal).ok();
         }
     }
-}
-
-fn as_os(bytes: &[u8]) -> &std::ffi::OsStr {
-    std::os::unix::ffi::OsStrExt::from_bytes(bytes)
 }
 
 /// Waits for a job's process to exit, and collects its result.

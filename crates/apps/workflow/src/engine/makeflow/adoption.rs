@@ -20,12 +20,12 @@ use muster_node::runtime::runtime;
 use muster_plan::sandbox_path::parse_sandbox_path;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::{Numbering, TaskIdentity};
+use muster_proto::os_text::local_path;
 use muster_proto::task::InputFile;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::QueueSize;
 use muster_proto::{RelPath, TaskId};
 use muster_session::Client;
-use muster_study::paths::local_path;
 
 use super::engine::Engine;
 use super::host_files::file_modified_us;

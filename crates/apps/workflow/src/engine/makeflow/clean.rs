@@ -15,8 +15,8 @@ use crate::makeflow::{Action, Makeflow};
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
+use muster_proto::os_text::local_path;
 use muster_session::FileError;
-use muster_study::paths::local_path;
 
 use super::file_log::lock;
 use super::nested_command::{count_nested, nested_command, own_program};

@@ -16,10 +16,10 @@ use crate::makeflow::directories::directories_above;
 use crate::makeflow::log::{RuleStamp, RuleState, fingerprint};
 use crate::makeflow::up_to_date::stamp_of_outputs;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::os_text::local_path;
 use muster_proto::text::escape::escape_control;
 use muster_session::FileError;
 use muster_session::places::RenameReason;
-use muster_study::paths::local_path;
 
 use super::clean::{failed_directory, remove};
 use super::engine::Engine;

@@ -12,8 +12,8 @@ use crate::makeflow::directories::plain_name;
 use crate::makeflow::up_to_date::{DirectoryState, FileState, Files, SLACK_US};
 use muster_plan::directory_entries;
 use muster_proto::os_text;
+use muster_proto::os_text::local_path;
 use muster_store::glob::is_tool_directory;
-use muster_study::paths::local_path;
 
 /// The local file system. The state of each source directory is cached after the first scan.
 pub struct HostFiles<'a> {

@@ -8,9 +8,9 @@ use crate::makeflow::up_to_date::nested_context_hash;
 use crate::makeflow::{Action, BATCH_OPTIONS, Rule, RuleFile, RuleResources};
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::os_text::local_path;
 use muster_proto::text::shell::quote;
 use muster_proto::{Resources, Span};
-use muster_study::paths::local_path;
 
 use super::engine::Engine;
 use super::host_files::HostFiles;

@@ -13,7 +13,7 @@ use crate::makeflow::jx::{self, External};
 use crate::makeflow::limits::WORKFLOW_DEPTH;
 use crate::makeflow::{Action, Makeflow, Rule, from_json, parse};
 use muster_plan::arguments::plain_text;
-use muster_study::paths::local_path;
+use muster_proto::os_text::local_path;
 
 use super::source::{process_variable, read_file};
 

@@ -28,8 +28,8 @@ use crate::makeflow::directories::{directories_above, plain_name};
 use crate::makeflow::log::{Logged, Owned, name_hash};
 use crate::makeflow::up_to_date::SLACK_US;
 use crate::makeflow::{Graph, Makeflow, Schedule};
+use muster_proto::os_text::local_path;
 use muster_session::FileError;
-use muster_study::paths::local_path;
 
 use super::clean::make_writable;
 use super::host_files::{entries_below, modified_us, state_of};

@@ -9,7 +9,7 @@ use crate::makeflow::log::fingerprint;
 use crate::makeflow::{Action, RuleFile};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::limits::LISTED_FILES_MAX;
-use muster_study::paths::local_path;
+use muster_proto::os_text::local_path;
 
 use super::adoption::logged_task;
 use super::engine::Engine;

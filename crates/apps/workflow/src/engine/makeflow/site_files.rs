@@ -19,10 +19,10 @@ use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::limits::OUTCOMES_OUT_MAX;
 use muster_proto::numbering::TaskIdentity;
+use muster_proto::os_text::local_path;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::ChangedOutputs;
 use muster_session::FileError;
-use muster_study::paths::local_path;
 
 use super::adoption::{identify, logged_task};
 use super::engine::Engine;

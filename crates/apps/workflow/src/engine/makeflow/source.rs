@@ -11,8 +11,8 @@ use crate::makeflow::{Graph, Makeflow, from_json, limits, parse};
 use muster_plan::arguments::plain_text;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
+use muster_proto::os_text::local_path;
 use muster_session::FileError;
-use muster_study::paths::local_path;
 use serde_json::Value;
 
 use super::file_log::decimals_of;

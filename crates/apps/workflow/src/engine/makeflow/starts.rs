@@ -8,9 +8,9 @@ use crate::makeflow::log::{RuleState, begin_line};
 use crate::makeflow::up_to_date::{RuleStatus, stamp_of_directories, stamp_of_inputs};
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::os_text::local_path;
 use muster_proto::text::escape::escape_control;
 use muster_session::FileError;
-use muster_study::paths::local_path;
 
 use super::engine::Engine;
 use super::file_log::now_us;

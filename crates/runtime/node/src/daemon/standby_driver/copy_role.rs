@@ -5,6 +5,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use muster_host::random_number;
 use muster_proto::{CopyId, MirrorId};
 use serde::{Deserialize, Serialize};
 
@@ -107,7 +108,7 @@ impl RoleFile {
     pub fn begin_snapshot(&mut self) -> io::Result<()> {
         self.store(RoleFileContents {
             role: CopyRole::Mirror(None),
-            nonce: state::random_number(),
+            nonce: random_number(),
             ..self.stored
         })
     }

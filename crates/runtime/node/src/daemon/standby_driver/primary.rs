@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use muster_host::clock::Clock;
@@ -23,6 +23,7 @@ use muster_master::Master;
 use muster_proto::catalog::Refusal as NameRefusal;
 use muster_proto::limits::STANDBY_HOSTS_MAX;
 use muster_proto::machine::Machine;
+use muster_proto::sync::Locked as _;
 use muster_proto::wire::StandbyState;
 use muster_proto::wire::copies::{CopyRefusal, MirrorPosition, ProjectSettings};
 use muster_proto::{Digest, Epoch, LinkId, Lsn, MasterId, MirrorId, Span, Time};
@@ -119,7 +120,7 @@ pub(super) enum LinkCommand {
 
 impl PrimaryContext {
     pub fn settings(&self) -> MutexGuard<'_, ProjectSettings> {
-        self.settings.lock().unwrap_or_else(PoisonError::into_inner)
+        self.settings.locked()
     }
 
     /// Returns the settings to send to a standby or backup. This host is added to the allowed
@@ -140,7 +141,7 @@ impl PrimaryContext {
     ) -> bool {
         let context = Arc::clone(self);
         let changed = self.writer.run(move || {
-            let mut file = context.role.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut file = context.role.locked();
             let role = change(file.role());
             file.set(role)
         });

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use muster_host::clock::Clock;
+use muster_host::random_number;
 use muster_host::tasks::Tasks;
 use muster_proto::machine::Machine;
 use muster_proto::wire::CloseCode;
@@ -48,7 +49,7 @@ pub(in crate::daemon) async fn run_standby(
     let (catalog, own_addresses) = discovery::open(discovery, &credentials, address).await;
     context.mark_ready(report_ready(common, &credentials, listener.as_ref())?, address);
     let clock = Clock::start();
-    let process_number = state::random_number();
+    let process_number = random_number();
     let local_copy = dir.local_copy();
     let machine = Standby::new(
         clock.now(),

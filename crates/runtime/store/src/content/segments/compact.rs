@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::io;
 
 use muster_proto::Digest;
+use muster_proto::sync::Locked as _;
 
 use super::{Appender, Segment, Segments};
 use crate::content::directory::is_deleted;
-use crate::content::lock;
 use crate::content::segment_format::{EntryLocation, SEGMENT_BYTES, segment_path};
 use crate::disk;
 use crate::publish::Durability;
@@ -42,7 +42,7 @@ impl Segments {
             CompactionNeed::Periodic => dead_bytes(segment) >= segment.live_bytes,
             CompactionNeed::Urgent => dead_bytes(segment) > 0,
         };
-        let index = lock(&self.index);
+        let index = self.index.locked();
         let candidates = (index.segments.iter()).filter(|(number, segment)| {
             is_worthwhile(segment) && !index.unread.contains_key(number)
         });
@@ -55,7 +55,7 @@ impl Segments {
     /// Marks open segments as broken if their files were deleted, for example by a scratch disk
     /// purge.
     pub(in crate::content) fn detect_deleted(&self) {
-        let open_files = lock(&self.open_files).clone();
+        let open_files = self.open_files.locked().clone();
         for (number, file) in open_files {
             if is_deleted(&file) {
                 self.with_segment(number, |segment| segment.is_broken = true);
@@ -65,7 +65,7 @@ impl Segments {
 
     pub(in crate::content) fn compact(&self, number: u64, need: CompactionNeed) -> io::Result<()> {
         let step_bytes = if need == CompactionNeed::Urgent { SMALL_STEP_BYTES } else { STEP_BYTES };
-        self.move_entries_and_delete(&mut lock(&self.appender), number, step_bytes)
+        self.move_entries_and_delete(&mut self.appender.locked(), number, step_bytes)
     }
 
     /// Moves a segment's live entries to the newest segment, and deletes the old segment.
@@ -75,7 +75,7 @@ impl Segments {
         number: u64,
         step_bytes: u64,
     ) -> io::Result<()> {
-        if lock(&self.index).unread.contains_key(&number) {
+        if self.index.locked().unread.contains_key(&number) {
             return Err(io::Error::other("a segment cannot be read completely"));
         }
         if appender.number == number {
@@ -106,8 +106,8 @@ impl Segments {
             self.move_entries(appender, &step)?;
         }
         drop(file);
-        lock(&self.index).segments.remove(&number);
-        lock(&self.open_files).retain(|(open, _)| *open != number);
+        self.index.locked().segments.remove(&number);
+        self.open_files.locked().retain(|(open, _)| *open != number);
         // Ignore errors, because the file is empty and is deleted after the next start.
         disk::remove(&segment_path(&self.root, number)).ok();
         Ok(())
@@ -115,7 +115,7 @@ impl Segments {
 
     /// Returns a segment's live entries, ordered by their offsets.
     fn live_entries(&self, number: u64) -> Vec<(Digest, EntryLocation)> {
-        let index = lock(&self.index);
+        let index = self.index.locked();
         let mut by_offset = BTreeMap::new();
         for digest in index.segments.get(&number).iter().flat_map(|segment| &segment.digests) {
             if let Some(location) = index.entries.get(digest)
@@ -149,7 +149,7 @@ impl Segments {
             if self.durability == Durability::Synced {
                 self.sync_segment(appender.number)?;
             }
-            let mut index = lock(&self.index);
+            let mut index = self.index.locked();
             for ((digest, _), location) in rest.iter().zip(&locations) {
                 // Do not bring back an object that was removed during the copy.
                 if index.entries.contains_key(digest) {

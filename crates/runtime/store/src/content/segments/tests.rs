@@ -6,11 +6,12 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use muster_proto::Digest;
+use muster_proto::sync::Locked as _;
 use rustix::io::Errno;
 
 use super::CompactionNeed;
 use crate::content::segment_format::{HEADER_BYTES, digest_of, list_segments, segment_path};
-use crate::content::{ContentStore, SmallFiles, lock};
+use crate::content::{ContentStore, SmallFiles};
 use crate::disk::fault::{self, Plan};
 use crate::publish::Durability;
 
@@ -184,7 +185,7 @@ fn sample_file(number: u8) -> (Digest, Vec<u8>) {
 
 /// Simulates a power cut by discarding all unsynced bytes.
 fn cut_power(store: &ContentStore) {
-    for (number, segment) in &lock(&store.segments.as_ref().unwrap().index).segments {
+    for (number, segment) in &store.segments.as_ref().unwrap().index.locked().segments {
         let file = File::options().write(true).open(segment_path(store.root(), *number)).unwrap();
         file.set_len(segment.synced_bytes.min(segment.bytes)).unwrap();
     }

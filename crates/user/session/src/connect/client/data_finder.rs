@@ -2,9 +2,9 @@
 //!
 //! The master forwards each request to the site's foreman.
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 
+use muster_host::random_number;
 use muster_plan::site_storage::SiteStorage;
 use muster_proto::task::{DataPlace, FileRef, SiteDestination};
 use muster_proto::wire::{DataUnavailable, FindData, Frame, StorageCheck, WriteData, WriteFailure};
@@ -27,7 +27,7 @@ impl SiteStorage for DataFinder {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         let path = RelPath::new(path).map_err(io::Error::other)?;
-        let request_id = RandomState::new().hash_one(site);
+        let request_id = random_number();
         let frame = Frame::from(FindData {
             ask: request_id,
             master: None,
@@ -49,7 +49,7 @@ impl super::Client {
         &self,
         place: DataPlace,
     ) -> Result<Result<FileRef, DataUnavailable>, ClientError> {
-        let request_id = RandomState::new().hash_one(0);
+        let request_id = random_number();
         let DataPlace { site, path } = place;
         let frame = FindData { ask: request_id, master: None, site, path, person: None };
         self.request(frame.into(), |reply| ReplySender::Data(request_id, reply)).await
@@ -84,7 +84,7 @@ impl super::Client {
         place: &DataPlace,
         check: StorageCheck,
     ) -> Result<Result<(), WriteFailure>, ClientError> {
-        let request_id = RandomState::new().hash_one(0);
+        let request_id = random_number();
         let frame = WriteData {
             ask: request_id,
             master: MasterId(0),

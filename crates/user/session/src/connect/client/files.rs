@@ -5,12 +5,13 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use muster_host::clock::Clock;
 use muster_proto::limits::{DIGESTS_PER_REQUEST_MAX, PEER_FETCH_BYTES_MIN};
+use muster_proto::sync::Locked as _;
 use muster_proto::task::FileRef;
 use muster_proto::wire::CloseCode;
 use muster_proto::wire::bulk::BulkRequest;
@@ -70,14 +71,14 @@ impl FileTransfers {
     /// Uploads the `files` that the master does not have.
     pub(super) async fn put(&self, files: &[(Digest, PathBuf)]) -> Result<(), ClientError> {
         if self.address.can_move() {
-            self.lock_unsubmitted().extend(files.iter().cloned());
+            self.unsubmitted.locked().extend(files.iter().cloned());
         }
         self.send(files).await
     }
 
     /// Uploads the unsubmitted files again after a failover has moved the master.
     pub(super) async fn resend_unsubmitted(&self) {
-        let files: Vec<(Digest, PathBuf)> = self.lock_unsubmitted().clone().into_iter().collect();
+        let files: Vec<(Digest, PathBuf)> = self.unsubmitted.locked().clone().into_iter().collect();
         if let Err(ClientError::File { .. } | ClientError::InputChanged { .. }) =
             self.send(&files).await
         {
@@ -91,7 +92,7 @@ impl FileTransfers {
 
     /// Returns the `digests` that no acknowledged submit refers to.
     pub(super) fn unsubmitted_among(&self, digests: impl Iterator<Item = Digest>) -> Vec<Digest> {
-        let unsubmitted = self.lock_unsubmitted();
+        let unsubmitted = self.unsubmitted.locked();
         if unsubmitted.is_empty() {
             Vec::new()
         } else {
@@ -102,12 +103,8 @@ impl FileTransfers {
     /// Records that an acknowledged submit refers to these files, so they need no upload after a
     /// failover.
     pub(super) fn mark_submitted(&self, digests: &[Digest]) {
-        let mut unsubmitted = self.lock_unsubmitted();
+        let mut unsubmitted = self.unsubmitted.locked();
         digests.iter().for_each(|digest| drop(unsubmitted.remove(digest)));
-    }
-
-    fn lock_unsubmitted(&self) -> MutexGuard<'_, BTreeMap<Digest, PathBuf>> {
-        self.unsubmitted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn send(&self, files: &[(Digest, PathBuf)]) -> Result<(), ClientError> {

@@ -7,10 +7,11 @@
 //! It is enough to check the highest number that the client has used. Numbers are issued in order,
 //! so a backup that contains task 5 also contains tasks 1 to 4.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use muster_proto::limits::TASK_NUMBER_MAX;
 use muster_proto::numbering::{Numbering, TaskIdentity};
+use muster_proto::sync::Locked as _;
 use muster_proto::wire::StatusReply;
 use muster_proto::{Epoch, TaskId};
 
@@ -73,7 +74,7 @@ impl IdentityCheck {
     }
 
     fn lock(&self) -> MutexGuard<'_, CheckState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 }
 

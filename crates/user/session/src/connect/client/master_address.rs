@@ -1,10 +1,11 @@
 //! The address of a client's master, which changes when the master moves or its standby takes over.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use muster_host::clock::Clock;
+use muster_proto::sync::Locked as _;
 use muster_proto::wire::CloseCode;
 use muster_proto::{MasterId, Role};
 use muster_transport::catalog::{CatalogError, find_project};
@@ -89,7 +90,7 @@ impl MasterAddress {
     }
 
     pub fn get(&self) -> SocketAddr {
-        self.lock().address
+        self.state.locked().address
     }
 
     /// Whether the master may be found at another address.
@@ -100,7 +101,7 @@ impl MasterAddress {
     /// Returns how long the master may be unreachable. A short reconnect timeout is extended to
     /// cover a catalog election and a standby's take-over, when either is expected.
     pub fn effective_timeout(&self) -> Duration {
-        let state = self.lock();
+        let state = self.state.locked();
         let election = ELECTION_TIMEOUT * u32::from(state.has_seen_election);
         let take_over = TAKE_OVER_TIMEOUT * u32::from(state.has_standby);
         self.reconnect_timeout.max(election + take_over)
@@ -108,7 +109,7 @@ impl MasterAddress {
 
     /// Records the master that answered. If its address is new, closes the old bulk connection.
     pub fn set(&self, address: SocketAddr, project: &str) {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         state.project.get_or_insert_with(|| project.to_owned());
         state.is_connected = true;
         state.has_seen_election = false;
@@ -120,26 +121,26 @@ impl MasterAddress {
 
     /// Records catalog replicas to search in addition to the configured replicas.
     pub fn learn_catalog(&self, replicas: Vec<String>) {
-        self.lock().catalog = replicas;
+        self.state.locked().catalog = replicas;
     }
 
     /// Records that the control connection has closed.
     pub fn set_disconnected(&self) {
-        self.lock().is_connected = false;
+        self.state.locked().is_connected = false;
     }
 
     pub fn is_connected(&self) -> bool {
-        self.lock().is_connected
+        self.state.locked().is_connected
     }
 
     /// Records the id that the master reported.
     pub fn set_id(&self, id: MasterId) {
-        self.lock().id = Some(id);
+        self.state.locked().id = Some(id);
     }
 
     /// Records a new bulk connection. Returns false if the master has moved since it was dialled.
     pub fn set_bulk_link(&self, address: SocketAddr, link: &Link) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         state.bulk_link = Some(link.clone());
         state.address == address
     }
@@ -174,7 +175,7 @@ impl MasterAddress {
     }
 
     async fn try_to_dial_moved(&self) -> Option<(SocketAddr, Link)> {
-        let project = self.lock().project.clone()?;
+        let project = self.state.locked().project.clone()?;
         for address in self.look_up(&project).await {
             if address != self.get()
                 && let Ok(link) = Backoff::default()
@@ -190,7 +191,7 @@ impl MasterAddress {
 
     /// Returns the addresses at which the project's master may be, with local masters first.
     async fn look_up(&self, project: &str) -> Vec<SocketAddr> {
-        let mut replicas = self.lock().catalog.clone();
+        let mut replicas = self.state.locked().catalog.clone();
         let mut local_addresses = Vec::new();
         match &self.relocation {
             Relocation::None => return Vec::new(),
@@ -208,27 +209,23 @@ impl MasterAddress {
         }
         let client = catalog::CatalogClient::new(replicas, Arc::clone(&self.credentials));
         let lookup = find_project::find_project(&client, project, CATALOG_TIMEOUT).await;
-        self.lock().has_seen_election |=
+        self.state.locked().has_seen_election |=
             self.is_selected_by_name && lookup == Err(CatalogError::NoQuorum);
         let mut catalog_addresses = Vec::new();
         let id = find_project::find_id(&client, project, CATALOG_TIMEOUT).await;
         // If the user gave an address, do not follow a different project that has the same name.
-        if self.is_selected_by_name || id.is_some() && id == self.lock().id {
+        if self.is_selected_by_name || id.is_some() && id == self.state.locked().id {
             catalog_addresses = lookup.unwrap_or_default();
             if let Some(id) = id
                 && let Ok(Some(primary)) =
                     find_project::find_primary(&client, id, CATALOG_TIMEOUT).await
             {
-                self.lock().has_standby |= primary.record.standby.is_some();
+                self.state.locked().has_standby |= primary.record.standby.is_some();
             }
         }
         client.close().await;
         catalog_addresses.retain(|address| !local_addresses.contains(address));
         [local_addresses, catalog_addresses].concat()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, AddressState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,10 +2,11 @@
 //! backup may run a task again, and send a second outcome with different outputs.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use muster_proto::TaskId;
 use muster_proto::outcome::{Outcome, OutcomeKind};
+use muster_proto::sync::Locked as _;
 use muster_proto::task_set::TaskSet;
 use muster_study::digest::short_digest;
 
@@ -61,7 +62,7 @@ impl OutcomeDigests {
     }
 
     fn lock(&self) -> MutexGuard<'_, Digests> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 }
 

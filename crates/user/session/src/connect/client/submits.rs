@@ -13,6 +13,7 @@ use muster_plan::in_place::umask;
 use muster_plan::task_options::identity_of;
 use muster_proto::Digest;
 use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX};
+use muster_proto::os_text::local_path;
 use muster_proto::submit::{Rows, SubmitKey};
 use muster_proto::task::{TaskBody, Template};
 use muster_proto::wire::{
@@ -22,7 +23,6 @@ use muster_proto::{MasterId, TaskId, TaskKey};
 use muster_store::Durability;
 use muster_store::publish::write_file;
 use muster_study::digest::hash_prefix;
-use muster_study::paths::local_path;
 
 use super::session::ReplySender;
 use super::{Client, ClientError, TaskRange};

@@ -2,6 +2,7 @@
 
 use std::iter;
 
+use muster_proto::sync::Locked as _;
 use muster_proto::wire::OutputSource;
 
 use super::*;
@@ -11,7 +12,7 @@ use crate::queue::OutputReceiver;
 fn state_with_watched_tasks(count: u64) -> QueueState {
     let state = QueueState::default();
     for number in 1..=count {
-        state.lock().tasks.insert(number, OpenQueueTask::default());
+        state.state.locked().tasks.insert(number, OpenQueueTask::default());
         let output =
             WatchedOutput { source: OutputSource::Stdout, receiver: OutputReceiver::Program };
         state.watch_outputs(number, vec![output]);

@@ -3,9 +3,9 @@
 use std::env;
 
 use muster_plan::command_files::Listings;
-use muster_plan::syntax::printable;
+use muster_proto::os_text::local_path;
+use muster_proto::os_text::printable;
 use muster_proto::outcome::{Failure, RunResult};
-use muster_study::paths::local_path;
 
 /// A program that a task did not find.
 #[derive(Clone, Debug, PartialEq, Eq)]

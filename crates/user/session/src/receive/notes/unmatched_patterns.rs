@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use muster_plan::syntax::printable;
 use muster_proto::RelPath;
+use muster_proto::os_text::local_path;
+use muster_proto::os_text::printable;
 use muster_proto::outcome::RunResult;
 use muster_store::glob::{PathPattern, SEARCH_STEPS_MAX};
-use muster_study::paths::local_path;
 use muster_study::records::submitted_tasks::OutputPatterns;
 
 /// The output patterns of tasks that were submitted together, as long as no file has matched them.
