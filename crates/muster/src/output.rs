@@ -35,7 +35,7 @@ pub use on_done::run_on_done;
 pub use print::{print, print_error};
 pub use progress::ProgressPrinter;
 pub use report_page::write_page;
-pub use run_notes::{hint_at_expanded_input, print_note, print_warnings};
+pub use run_notes::{hint_at_expanded_input, print_note};
 pub use run_printer::{PrintStyle, RunPrinter, StreamFormat};
 pub use streams::Streams;
 pub use tally::Tally;

@@ -160,11 +160,6 @@ impl CertificateRequest {
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_stdvec(self).unwrap_or_default()
     }
-
-    /// Decodes a request; `None` for malformed input or trailing bytes.
-    pub fn decode(bytes: &[u8]) -> Option<CertificateRequest> {
-        decode(bytes)
-    }
 }
 
 impl WantedCertificate {
@@ -186,11 +181,6 @@ impl CertificateReply {
     /// Encodes the reply.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_stdvec(self).unwrap_or_default()
-    }
-
-    /// Decodes a reply; `None` for malformed input or trailing bytes.
-    pub fn decode(bytes: &[u8]) -> Option<CertificateReply> {
-        decode(bytes)
     }
 }
 

@@ -69,8 +69,8 @@ pub fn text_of(text: impl AsRef<OsStr>) -> String {
 }
 
 /// Reverses [`text_of`].
-pub fn local_path(text: &str) -> PathBuf {
-    OsString::from_vec(decode(text).into_owned()).into()
+pub fn local_path(text: impl AsRef<str>) -> PathBuf {
+    OsString::from_vec(decode(text.as_ref()).into_owned()).into()
 }
 
 /// Returns `text` for a terminal: like [`display`], but with control characters escaped.

@@ -569,6 +569,14 @@ impl AttemptReport {
 }
 
 impl Outcome {
+    /// Returns the accepted result, unless the task was given up or cancelled without one.
+    pub fn run_result(&self) -> Option<&RunResult> {
+        match &self.kind {
+            OutcomeKind::Ran { ran, .. } => Some(ran),
+            OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => None,
+        }
+    }
+
     /// Returns whether Bash ran the task's shell command in place of the default shell. For a task
     /// that has not started, returns `prefers_bash`.
     pub fn is_in_bash(&self, prefers_bash: bool) -> bool {

@@ -63,15 +63,6 @@ impl RelPath {
         }
     }
 
-    /// Returns a path in which `*`, `?` and `[` are literal characters instead of a glob pattern.
-    ///
-    /// # Errors
-    /// Returns the rule that the name violates.
-    pub fn literal(text: &str) -> Result<Self, InvalidPath> {
-        let is_special = |character: char| matches!(character, '*' | '?' | '[');
-        Self::new(&os_text::encode_except(&os_text::decode(text), is_special))
-    }
-
     /// Validates `text` as a relative path.
     ///
     /// # Errors
@@ -211,8 +202,6 @@ mod tests {
             assert!(RelPath::new(hostile).is_err(), "{hostile:?}");
         }
         assert!(RelPath::of_bytes(b"..").is_err() && RelPath::of_bytes(b"a/../b").is_err());
-        let literal = RelPath::literal("plate[1].txt").expect("a name");
-        assert_eq!(literal.as_str(), "plate\u{ef5b}1].txt");
     }
 
     #[test]

@@ -93,28 +93,6 @@ impl Scenario {
         Self::load(text, &[], &mut |_| Err("there are no files at hand".to_owned()))
     }
 
-    /// Parses a scenario and applies overrides, of which later ones take precedence. `read` is
-    /// called to load each file that the scenario refers to.
-    ///
-    /// An override's key has one of two forms:
-    ///
-    /// - A path, such as `span`, `pool.condor.eviction` or `site.campus.link.latency`. It selects
-    ///   work by its `category`, an event by its `label`, and other tables by their `name`.
-    /// - A bare key, such as `fast_abort` or `bandwidth`. It is set in every table that allows it,
-    ///   except in distributions.
-    ///
-    /// The value is TOML or an unquoted string. The value `none` removes the key.
-    ///
-    /// # Errors
-    /// Fails if the scenario or an override is invalid.
-    pub fn load(
-        text: &str,
-        overrides: &[(String, String)],
-        read: &mut dyn FnMut(&str) -> Result<String, String>,
-    ) -> Result<Self, InvalidScenario> {
-        parse::load(text, overrides, read)
-    }
-
     /// Returns the time of the last scripted action: a submit, the opening of a pool, or an event.
     pub fn last_action_at(&self) -> Duration {
         let submits = self.work.iter().map(WorkSpec::last_submit);
@@ -128,15 +106,6 @@ impl Scenario {
     pub fn describe_lists(&self) -> Vec<String> {
         let lists = self.work.iter().filter_map(|work| work.jobs.as_deref());
         lists.flat_map(|list| list.description.iter().cloned()).collect()
-    }
-
-    /// Returns a scenario's variants, in order.
-    ///
-    /// # Errors
-    /// Fails if the text is not TOML, or `variants` are not tables of overrides. Overrides are
-    /// checked only when they are applied.
-    pub fn variants(text: &str) -> Result<Vec<Variant>, InvalidScenario> {
-        overrides::variants(text)
     }
 }
 

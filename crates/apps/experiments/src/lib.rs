@@ -8,7 +8,6 @@ pub mod cpu_time;
 mod error;
 pub mod makeflow_work;
 pub mod many_workers;
-mod output;
 pub mod real_run;
 pub mod reports;
 pub mod role_costs;

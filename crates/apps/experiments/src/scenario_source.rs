@@ -6,6 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use muster_host::output::print_warnings;
 use muster_plan::arguments::{decode_text, plain_text, read_measurements};
 use muster_proto::sync::Locked as _;
 use muster_report::escape::escape_control;
@@ -13,7 +14,6 @@ use muster_sim::scenario::{self, Override, Scenario};
 
 use super::error::SimError;
 use super::makeflow_work::{is_makeflow, read_as_table};
-use crate::output::print_warnings;
 
 /// The text of a scenario, and where it comes from.
 #[derive(Clone, Debug)]

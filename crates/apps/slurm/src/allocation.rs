@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use anyhow::{Context as _, Result};
+use muster_proto::os_text::local_path;
 use serde::{Deserialize, Serialize};
 
 use crate::CLUSTER;
-use crate::host::{host_name, os_string};
+use crate::host::host_name;
 use crate::job::{Element, SbatchJob};
 use crate::spool::SpooledJob;
 
@@ -111,8 +112,7 @@ impl Allocation {
             output,
             job.error.as_deref().unwrap_or(output),
         ];
-        patterns
-            .map(|pattern| Path::new(&os_string(&job.directory)).join(self.expand(pattern, None)))
+        patterns.map(|pattern| local_path(&job.directory).join(self.expand(pattern, None)))
     }
 
     /// Expands placeholders such as `%j` and `%4a` in a file name.
@@ -131,7 +131,7 @@ impl Allocation {
             rest = if value.is_some() { letters.as_str() } else { after };
             name += value.as_deref().unwrap_or("%");
         }
-        os_string(name + rest).into()
+        local_path(name + rest)
     }
 
     /// Returns the value of the placeholder `%letter`. Numbers are zero-padded to `width` digits.

@@ -19,6 +19,7 @@ use anyhow::{Context as _, Result};
 use muster_host::clock::Clock;
 use muster_node::host::without_slurm_links;
 use muster_node::pools::is_job_variable;
+use muster_proto::os_text::local_path;
 use muster_proto::os_text::text_of;
 use muster_proto::task::variables::{BATCH_JOB, TIME_LIMIT_FILE};
 use muster_proto::task::{EXIT_CODE_RESTART, GRACE_DEFAULT};
@@ -28,7 +29,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
 use crate::allocation::{Allocation, open_output};
-use crate::host::{host_name, now_s, os_string};
+use crate::host::{host_name, now_s};
 use crate::job::{Element, SbatchJob};
 use crate::spool::{ControlRequest, Run, SpooledJob};
 use crate::values::TimeLimitSignal;
@@ -130,10 +131,10 @@ fn start_script(allocation: &Allocation, restarts: u32) -> Result<Child> {
     let worker_variables =
         env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited));
     let mut command = Command::new(spooled_job.script());
-    command.args(launch.arguments.iter().map(os_string)).process_group(0);
+    command.args(launch.arguments.iter().map(local_path)).process_group(0);
     command
         .env_clear()
-        .envs(variables.into_iter().map(|(name, value)| (os_string(name), os_string(value))))
+        .envs(variables.into_iter().map(|(name, value)| (local_path(name), local_path(value))))
         .envs(worker_variables);
     command
         .env("PWD", env::current_dir()?)

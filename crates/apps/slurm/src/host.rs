@@ -1,8 +1,7 @@
 //! Operating system helpers for the emulated Slurm commands: host and user names, local times, and
 //! strings that are not valid UTF-8.
 
-use std::ffi::{CStr, OsString};
-use std::os::unix::ffi::OsStringExt;
+use std::ffi::CStr;
 
 use anyhow::{Context as _, Result};
 use jiff::civil::DateTime;
@@ -11,11 +10,6 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 use muster_host::clock::wall_ms;
 use muster_node::host::local_now;
-use muster_proto::os_text;
-
-pub fn os_string(text: impl AsRef<str>) -> OsString {
-    OsString::from_vec(os_text::decode(text.as_ref()).into_owned())
-}
 
 /// Returns this host's name without its domain.
 pub fn host_name() -> String {

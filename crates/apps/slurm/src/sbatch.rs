@@ -17,6 +17,7 @@ use muster_plan::arguments::plain_text;
 use muster_plan::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::os_text;
+use muster_proto::os_text::local_path;
 use muster_proto::os_text::text_of;
 use muster_proto::task::TaskBody;
 use muster_proto::task_set::TaskRange;
@@ -25,7 +26,7 @@ use muster_session::connect::find_master::RECONNECT_TIMEOUT;
 use muster_session::{Client, NewTasks, OutcomeWatch};
 
 use crate::dependencies::Dependencies;
-use crate::host::{now_s, os_string};
+use crate::host::now_s;
 use crate::job::{Element, SbatchJob, task_command};
 use crate::listing::{RETENTION_S, State, list_from};
 use crate::options::JobOptions;
@@ -105,9 +106,9 @@ pub async fn sbatch(argv: &[String]) -> Result<u8> {
 
 async fn submit(client: &Client, args: &Args, script: &[u8]) -> Result<TaskRange> {
     let environment = environment(args)?;
-    let path = args.script.first().map(|path| path::absolute(os_string(path))).transpose()?;
+    let path = args.script.first().map(|path| path::absolute(local_path(path))).transpose()?;
     if let Some(directory) = &args.options.chdir {
-        env::set_current_dir(os_string(directory))
+        env::set_current_dir(local_path(directory))
             .with_context(|| format!("--chdir {directory}"))?;
     }
     // The job must run on a worker that shares this file system. Workers check that by looking for
@@ -115,8 +116,7 @@ async fn submit(client: &Client, args: &Args, script: &[u8]) -> Result<TaskRange
     // paths of the marker and of the working directory.
     let (_marker, place) = DirectoryMarker::create(MarkerLifetime::Queue)
         .context("no private directory can be made beside the working directory")?;
-    let spool_root =
-        Path::new(&os_string(&place.marker)).join(format!("jobs-{}", project::name()?));
+    let spool_root = local_path(&place.marker).join(format!("jobs-{}", project::name()?));
     remove_expired_spools(client, &spool_root).await?;
     let launch =
         Launch { arguments: args.script.iter().skip(1).cloned().collect(), environment, place };
@@ -269,7 +269,7 @@ fn read_script(args: &Args) -> Result<Vec<u8>> {
 
 /// Looks for a script in the working directory, and then in `PATH`.
 fn find_script(name: &str) -> PathBuf {
-    let path = PathBuf::from(os_string(name));
+    let path = local_path(name);
     if name.contains('/') || path.exists() && !path.is_dir() {
         return path;
     }

@@ -11,13 +11,14 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use muster_proto::os_text::local_path;
 use muster_proto::task::InPlace;
 use muster_store::publish::{Durability, write_bytes};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use crate::host::{now_s, os_string};
+use crate::host::now_s;
 
 /// The arguments, environment and working directory of a job's script.
 #[derive(Debug, Serialize, Deserialize)]
@@ -102,7 +103,7 @@ pub fn find_unchanged(base: &Path, since_s: u64) -> Vec<PathBuf> {
 
 impl SpooledJob {
     pub fn new(spool: &str, number: u64) -> SpooledJob {
-        let spool = PathBuf::from(os_string(spool));
+        let spool = local_path(spool);
         SpooledJob { job_dir: spool.join(number.to_string()), spool }
     }
 

@@ -20,12 +20,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
+use muster_proto::os_text::local_path;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::sleep;
 
 use crate::allocation::{self, Allocation, StepTask, open_output};
 use crate::batch::signal_group;
-use crate::host::{host_name, now_s, os_string};
+use crate::host::{host_name, now_s};
 use crate::job::SbatchJob;
 use crate::options::JobOptions;
 use crate::spool::JobStep;
@@ -91,7 +92,7 @@ pub async fn srun(argv: &[String]) -> Result<u8> {
         "--mpi: this srun does not connect the ranks of MPI; use mpirun within the job"
     );
     if let Some(directory) = &args.options.chdir {
-        env::set_current_dir(os_string(directory))
+        env::set_current_dir(local_path(directory))
             .with_context(|| format!("--chdir {directory}"))?;
     }
     // Only an `sbatch` job has a spool directory, which holds its records. Any other job still has
@@ -194,7 +195,7 @@ fn run_on_worker(job: SbatchJob, argv: &[String]) -> Result<u8> {
         .arg("--")
         .arg(program)
         .arg(INTERNAL)
-        .args(argv.iter().map(os_string));
+        .args(argv.iter().map(local_path));
     Err(command.exec().into())
 }
 
@@ -207,10 +208,10 @@ fn task_command(
 ) -> Result<Command> {
     let variables = task_variables(args, allocation, step, task)?;
     let mut command = Command::new(find_program(&args.command[0]));
-    command.args(args.command[1..].iter().map(os_string)).process_group(0);
+    command.args(args.command[1..].iter().map(local_path)).process_group(0);
     command
         .env_clear()
-        .envs(variables.iter().map(|(name, value)| (os_string(name), os_string(value))));
+        .envs(variables.iter().map(|(name, value)| (local_path(name), local_path(value))));
     let mut open = |pattern: Option<&String>, inherited: &dyn AsFd| -> Result<Stdio> {
         let file = match pattern {
             Some(pattern) => open_output(&allocation.expand(pattern, Some(task)), step)?,
@@ -278,7 +279,7 @@ fn task_variables(
 
 /// Looks for a program in `PATH`, and then in the working directory.
 fn find_program(name: &str) -> PathBuf {
-    let name = PathBuf::from(os_string(name));
+    let name = local_path(name);
     if which::which_global(&name).is_err() && name.is_file() {
         Path::new(".").join(name)
     } else {

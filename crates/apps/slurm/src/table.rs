@@ -1,10 +1,9 @@
 //! Prints tables in Slurm's formats. The columns are selected either by a pattern such as `%.10i
 //! %j` or by a field list such as `JobID,State%20`.
 
-use std::io::{self, Write};
-
 use anyhow::{Context as _, Result};
 use clap::Args;
+use muster_host::output::write_stdout;
 use muster_proto::os_text::printable;
 
 /// A column that a format can select, for rows of type `R`.
@@ -173,10 +172,8 @@ impl<R> Column<'_, R> {
 
 /// Prints to standard output, ignoring a broken pipe. Returns exit code 0.
 pub fn print(text: &str) -> Result<u8> {
-    match io::stdout().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
-        _ => Ok(0),
-    }
+    write_stdout(text)?;
+    Ok(0)
 }
 
 /// Finds a field by its name, or else by a prefix of its name.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::path;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
@@ -157,7 +157,7 @@ impl Queue {
 
     /// Returns the number of open tasks. A task is open until its outcome has been returned.
     pub fn len(&self) -> usize {
-        self.lock_open().len()
+        self.0.open.locked().len()
     }
 
     /// Returns whether no task is open.
@@ -190,9 +190,9 @@ impl Queue {
         let handle = &self.0.handle;
         let number = handle.state().reserve_number();
         // Register the task first, because its outcome may arrive before `submit_to` returns.
-        self.lock_open().insert(number, task.command_line());
+        self.0.open.locked().insert(number, task.command_line());
         if let Err(error) = task.submit_to(handle, number) {
-            self.lock_open().remove(&number);
+            self.0.open.locked().remove(&number);
             handle.state().wake_waiters();
             return Err(error.into());
         }
@@ -200,7 +200,7 @@ impl Queue {
     }
 
     fn poll_outcome(&self, context: &Context<'_>) -> Poll<Option<Outcome>> {
-        let mut open = self.lock_open();
+        let mut open = self.0.open.locked();
         if open.is_empty() {
             return Poll::Ready(None);
         }
@@ -216,11 +216,6 @@ impl Queue {
                 Err(Error::Disconnected(format!("{failure}; tasks without an outcome: {count}")))
             }
         }))
-    }
-
-    fn lock_open(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
-        // The map is valid after each statement, so a poisoned lock is usable.
-        self.0.open.locked()
     }
 }
 

@@ -23,7 +23,7 @@ pub(crate) use ec2::may_be_unlisted;
 pub use ec2::sign_program_url;
 pub use handler::{Delivery, DetectionHints, Handler, PROGRAM_PATH, SECRET_DIR};
 pub use job_shape::JobShape;
-pub use kubernetes::KubernetesSettings;
+pub use kubernetes::{KubernetesSettings, check_pod, default_pod};
 pub use slurm::SRUN_ON_EACH_NODE;
 pub use slurm_size::{SizeOption, SlurmSize};
 pub use templates::CommandSettings;

@@ -696,7 +696,7 @@ fn task_to_retry(task: &OpenTask, outcome: &Outcome) -> Option<OpenTask> {
 
 /// Visits the files of an outcome.
 pub(crate) fn for_each_file(outcome: &Outcome, visit: impl FnMut(Digest)) {
-    if let OutcomeKind::Ran { ran, .. } = &outcome.kind {
+    if let Some(ran) = outcome.run_result() {
         ran.files().map(|file| file.digest).for_each(visit);
     }
 }

@@ -171,10 +171,7 @@ impl EncodedOutcome {
 
 /// Returns a task's outputs, or `None` if it ended without an accepted result.
 pub(crate) fn outputs_of(outcome: &Outcome) -> Option<&[ReturnedFile]> {
-    match &outcome.kind {
-        OutcomeKind::Ran { ran: run_result, .. } => Some(&run_result.outputs),
-        OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => None,
-    }
+    Some(&outcome.run_result()?.outputs)
 }
 
 fn stream_files(outcome: &Outcome) -> impl Iterator<Item = Digest> {

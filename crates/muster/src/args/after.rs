@@ -1,6 +1,7 @@
 //! Options such as `--after`, which make new tasks wait for their predecessors.
 
 use clap::Args;
+use muster_host::output::print_warnings;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::TaskState;
 use muster_proto::task::{Dependency, DependencyKind};
@@ -14,7 +15,6 @@ use muster_study::study::Row;
 
 use super::task_selector::check_single_tasks;
 use super::{BadSelector, MasterAddressArgs, TaskSelector, existing_tasks, read_study};
-use crate::output::print_warnings;
 
 /// Options that make tasks wait for others.
 #[derive(Args, Debug)]

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use clap::Args;
+use muster_host::output::print_warnings;
 use muster_host::runtime::spawn_blocking;
 use muster_plan::ensemble::{EnsembleSpec, InputFiles};
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -21,7 +22,7 @@ use muster_study::records::run_record::RunStart;
 
 use super::{AfterArgs, MasterAddressArgs, TaskHosts};
 use crate::error::SystemError;
-use crate::output::{dry_run, print_warnings};
+use crate::output::dry_run;
 
 /// The options that resume earlier work, and `--dry-run`.
 #[derive(Args, Debug)]

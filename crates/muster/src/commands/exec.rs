@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use muster_embedded::embedded::{EmbeddedFederation, FederationPlan};
+use muster_host::output::print_warnings;
 use muster_plan::ensemble::EnsembleSpec;
 use muster_plan::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_plan::task_options::values::{GpuAmount, parse_gpus};
@@ -28,7 +29,7 @@ use muster_study::records::run_record::RunStart;
 use crate::args::values::{os_text_parser, parse_cores, parse_memory, parse_span};
 use crate::args::{CatalogAddressArgs, MasterAddressArgs, NoMarker, RECONNECT_TIMEOUT};
 use crate::host_capacity::HostCapacity;
-use crate::output::{PrintStyle, RunPrinter, StreamFormat, print_error, print_warnings};
+use crate::output::{PrintStyle, RunPrinter, StreamFormat, print_error};
 use crate::runtime::{Interrupt, runtime};
 
 use streams::StreamPaths;

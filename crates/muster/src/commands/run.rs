@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use muster_host::clock::Clock;
+use muster_host::output::print_warnings;
 use muster_plan::ensemble::EnsembleSpec;
 use muster_plan::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -42,7 +43,7 @@ use crate::args::{
 };
 use crate::output::{
     PrintStyle, ProgressPrinter, RunPrinter, StreamFormat, Streams, hint_at_expanded_input,
-    print_note, print_warnings, report_kept, report_nothing_to_run, run_on_done, write_page,
+    print_note, report_kept, report_nothing_to_run, run_on_done, write_page,
 };
 use crate::runtime::{Interrupt, runtime};
 

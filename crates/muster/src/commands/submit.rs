@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use muster_host::output::print_warnings;
 use muster_plan::in_place::MarkerLifetime;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task::{Argv, TaskBody};
@@ -14,9 +15,7 @@ use serde_json::json;
 
 use crate::args::failure_limit::HaltCondition;
 use crate::args::{RECONNECT_TIMEOUT, format_ranges, refuse_late_option, refuse_unread_input};
-use crate::output::{
-    hint_at_expanded_input, print_warnings, report_kept, report_nothing_to_run, warn_of_excluded,
-};
+use crate::output::{hint_at_expanded_input, report_kept, report_nothing_to_run, warn_of_excluded};
 use crate::receive::{People, WaitSelection, Waiter};
 use crate::runtime::runtime;
 

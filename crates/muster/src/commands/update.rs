@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use clap::{ArgGroup, Args};
+use muster_host::output::print_warnings;
 use muster_plan::task_options::{OptionValue, parse_update};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::reason::NoteKind;
@@ -13,7 +14,7 @@ use muster_session::studies::{UpdateReach, record_update};
 
 use crate::args::{MasterAddressArgs, TaskSelector, check_not_reissued, confirm_others};
 use crate::error::InvalidOptions;
-use crate::output::{print, print_warnings, warn_of_excluded};
+use crate::output::{print, warn_of_excluded};
 use crate::task_list::TaskFilter;
 
 /// Change the options of unfinished tasks, or hold and release them

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use muster_host::clock::wall_ms;
+use muster_host::output::print_warnings;
 use muster_node::daemon::{read_task_log, task_log_files};
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -23,7 +24,7 @@ use crate::args::values::parse_span;
 use crate::args::{CatalogAddressArgs, MasterAddressArgs};
 use crate::error::InvalidOptions;
 use crate::known_projects::known_projects;
-use crate::output::{print, print_warnings};
+use crate::output::print;
 
 /// Summarize the usage of sites: tasks, core hours and GPU hours by person, project or program
 #[derive(Args, Debug)]

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::io::{self, Write};
 
+use muster_host::output::print_warnings;
 use muster_plan::arguments::PlaceholderText;
 use muster_plan::ensemble::{Ensemble, EnsembleSpec, InputFiles};
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -12,7 +13,7 @@ use muster_proto::task::{OutputLocation, ReturnWhen};
 use muster_proto::text::quantity::counted;
 use muster_session::FileError;
 
-use crate::output::{print_warnings, shell_quote};
+use crate::output::shell_quote;
 
 /// Checks all input files, and prints each task's command line, quoted for a shell.
 ///

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use muster_embedded::own_workers::OwnWorkers;
+use muster_host::output::print_warnings;
 use muster_plan::task_options::host_list::describe_unknown;
 use muster_session::Client;
 use tokio::time::timeout;
-
-use super::print_warnings;
 
 /// Warns about names that match no worker, host or site of a running master. Skips the check if the
 /// master has no workers or does not answer in time.

@@ -1,11 +1,10 @@
 //! Reports the tasks that `--resume` keeps.
 
+use muster_host::output::print_warnings;
 use muster_plan::syntax::Syntax;
 use muster_proto::diagnostic::ExitCode;
 use muster_proto::text::quantity::counted;
 use muster_session::run::ResumeNotes;
-
-use super::print_warnings;
 
 /// Reports the kept tasks, and returns the command's exit code.
 ///

@@ -1,7 +1,6 @@
 //! Writes results to standard output and errors to standard error.
 
-use std::io::{self, Write};
-
+use muster_host::output::write_stdout;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_report::escape::escape_control;
 use muster_session::FileError;
@@ -11,12 +10,8 @@ use muster_session::FileError;
 /// # Errors
 /// Fails on any other write error.
 pub fn print(text: &(impl AsRef<[u8]> + ?Sized)) -> Result<ExitCode, CommandError> {
-    match io::stdout().lock().write_all(text.as_ref()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(FileError::of_stdout(error).into())
-        }
-        Ok(()) | Err(_) => Ok(ExitCode::Success),
-    }
+    write_stdout(text).map_err(FileError::of_stdout)?;
+    Ok(ExitCode::Success)
 }
 
 /// Prints the error that ends a command. Its text may come from a peer or a log, so it is escaped.

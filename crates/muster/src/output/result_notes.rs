@@ -3,11 +3,11 @@
 
 use std::fmt::Write as _;
 use std::mem::discriminant;
-use std::path::Path;
 
 use muster_proto::task_set::format_ranges;
 use muster_proto::text::quantity::counted;
 use muster_report::escape::escape_control;
+use muster_session::places::display_path;
 use muster_session::places::{RenamedResult, ResultNotes, WorkerUlimit};
 use muster_session::run::UnplacedResults;
 
@@ -90,11 +90,6 @@ fn join_names(names: impl Iterator<Item = String>, count: usize) -> String {
     let shown: Vec<String> = names.take(NAMES_SHOWN_MAX).collect();
     let rest = if count > shown.len() { ", ..." } else { "" };
     format!("{}{rest}", shown.join(", "))
-}
-
-fn display_path(path: &Path) -> String {
-    let path = path.strip_prefix("./").unwrap_or(path);
-    escape_control(&path.to_string_lossy())
 }
 
 const NAMES_SHOWN_MAX: usize = 5;

@@ -1,18 +1,10 @@
 //! Prints the warnings and notes about a command's tasks.
 
 use muster_plan::ensemble::{Ensemble, EnsembleSpec};
-use muster_proto::os_text;
 
 /// Prints a line to standard error.
 pub fn print_note(note: &str) {
     eprintln!(" {note}");
-}
-
-/// Prints warnings to standard error.
-pub fn print_warnings(warnings: impl IntoIterator<Item = String>) {
-    for warning in warnings {
-        eprintln!(" warning: {}", os_text::printable(&warning));
-    }
 }
 
 /// Returns a hint if a failed run's program is not executable. This happens when the user's shell

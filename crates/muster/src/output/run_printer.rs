@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Write as _};
 
 use muster_host::clock::Clock;
+use muster_host::output::print_warnings;
 use muster_plan::ensemble::{Ensemble, EnsembleTask};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -28,7 +29,7 @@ use super::outcome_json::outcome_json;
 use super::print::sync_redirected_output;
 use super::result_notes::{describe_notes, describe_renamed_results, describe_unsaved};
 use super::streams::TaggedStreams;
-use super::{ProgressPrinter, Streams, Tally, print_warnings, shell_quote};
+use super::{ProgressPrinter, Streams, Tally, shell_quote};
 
 /// Selects which command's output conventions to follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

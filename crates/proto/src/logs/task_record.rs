@@ -46,9 +46,9 @@ pub struct TaskRecord {
     /// The requested cores, in thousandths.
     #[serde(default)]
     pub cores_milli: u32,
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "crate::tagged::is_default")]
     pub input_bytes: u64,
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "crate::tagged::is_default")]
     pub output_bytes: u64,
     /// The run time at which the task counts as too slow, as a percentage of the mean run time in
     /// its category. For example, 300 means three times the mean.
@@ -59,7 +59,7 @@ pub struct TaskRecord {
     pub retried_as: Option<TaskId>,
     /// The number of tasks with this error that a successful retry has repaired. Set only in
     /// failure summaries, where one record stands for all tasks with the same error.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "crate::tagged::is_default")]
     pub repaired: u64,
     /// Set if an input was recomputed, and other tasks have read a different version of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -363,10 +363,6 @@ pub fn without_numbers(line: &str) -> String {
 /// A result counts as late if it is recorded at least this long after the execution ended. Larger
 /// than the skew between synchronised clocks.
 const LATE_MS: u64 = 250;
-
-fn is_zero(bytes: &u64) -> bool {
-    *bytes == 0
-}
 
 /// Returns the leading arguments of a command line, up to about `COMMAND_BYTES_MAX`.
 fn truncate_command(argv: &Argv) -> Vec<String> {

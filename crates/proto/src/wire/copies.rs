@@ -12,12 +12,11 @@
 //! * `Identify`: the dialer is a foreman. If the foreman already serves a master that has replaced
 //!   the dialled master, it sends one byte, which fences the dialled master.
 
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::digest::Digest;
 use crate::ids::{Epoch, Lsn, MasterId, MirrorId};
-use crate::wire::{RunningMaster, bounded_decoder};
+use crate::wire::RunningMaster;
 
 /// The maximum size of an encoded message.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 10;
@@ -30,12 +29,6 @@ pub fn encode(message: &impl Serialize) -> Vec<u8> {
     let bytes = postcard::to_stdvec(message).expect("plain data always serializes");
     assert!(bytes.len() <= MESSAGE_BYTES_MAX, "message too long");
     [&(bytes.len() as u32).to_le_bytes()[..], &bytes].concat()
-}
-
-/// Decodes a message without its length; `None` for malformed input or trailing bytes.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    let (message, trailing_bytes) = bounded_decoder::take(bytes).ok()?;
-    (trailing_bytes == 0).then_some(message)
 }
 
 /// The first message of a connection.

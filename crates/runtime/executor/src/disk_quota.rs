@@ -163,7 +163,7 @@ struct DiskUsage {
 impl DiskUsage {
     /// Adds a file's size minus `input_bytes`, its original size if it is an input.
     fn add(&mut self, stat: &Stat, input_bytes: u64) {
-        let file_id = file_id(stat);
+        let file_id = (stat.st_dev, stat.st_ino);
         if stat.st_nlink > 1 && !self.counted_hard_links.insert(file_id) {
             return;
         }
@@ -198,10 +198,6 @@ impl OpenDirectory {
 
 fn file_type(stat: &Stat) -> FileType {
     FileType::from_raw_mode(stat.st_mode)
-}
-
-fn file_id(stat: &Stat) -> FileId {
-    (stat.st_dev, stat.st_ino)
 }
 
 /// The minimum time between two checks.

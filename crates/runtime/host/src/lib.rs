@@ -7,6 +7,7 @@
 pub mod clock;
 pub mod machine;
 pub mod memory;
+pub mod output;
 pub mod runtime;
 pub mod tasks;
 

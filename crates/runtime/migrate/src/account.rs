@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 
 use muster_store::journal::JOURNAL_DIR;
 use muster_store::publish::sync;
-use muster_store::{DirLock, FileError, create_private};
+use muster_store::{DirLock, FileError, create_missing};
 use serde_json::{Value, json};
 
 use crate::format::write_number;
@@ -193,7 +193,7 @@ fn last_submit(dir: &Path, name: &str) -> Result<Option<Value>, FileError> {
 /// Appends lines durably. Writes a newline first, in case a crash left an incomplete line.
 fn append(path: &Path, lines: &[Value]) -> io::Result<()> {
     let index_dir = path.parent().unwrap_or(path);
-    create_private(index_dir)?;
+    create_missing(index_dir)?;
     let text: String = lines.iter().flat_map(|line| [line.to_string(), "\n".to_owned()]).collect();
     let mut file = File::options().create(true).append(true).mode(0o600).open(path)?;
     file.write_all(format!("\n{text}").as_bytes())?;

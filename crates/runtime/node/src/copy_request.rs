@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use muster_proto::Role;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_proto::reason::ReleaseMismatch;
+use muster_proto::tagged;
 use muster_proto::wire::copies::{self, CopyRefusal, CopyRequest, MESSAGE_BYTES_MAX, Reply};
 use muster_transfer::stream::{self, TransferError};
 use muster_transport::Backoff;
@@ -101,7 +102,7 @@ pub(crate) async fn read_message<T: DeserializeOwned>(
     recv_stream: &mut RecvStream,
 ) -> Result<T, TransferError> {
     let bytes = stream::read_framed(recv_stream, MESSAGE_BYTES_MAX).await?;
-    copies::decode(&bytes).ok_or(TransferError::Protocol)
+    tagged::read(&bytes).ok().ok_or(TransferError::Protocol)
 }
 
 pub(crate) async fn write_message(

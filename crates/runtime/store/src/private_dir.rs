@@ -21,7 +21,7 @@ pub fn create_private(dir: &Path) -> io::Result<()> {
     create_missing(dir)?;
     let metadata = dir.metadata()?;
     if metadata.uid() != user() {
-        return Err(refusal(
+        return Err(io::Error::other(
             "the directory belongs to another user; choose a directory of your own",
         ));
     }
@@ -32,7 +32,7 @@ pub fn create_private(dir: &Path) -> io::Result<()> {
     } else if is_below_private(dir)? {
         Ok(())
     } else {
-        Err(refusal(
+        Err(io::Error::other(
             "other users can access the directory, and it is not only Muster's; choose a new \
              subdirectory, or close the directory with `chmod go-rwx`",
         ))
@@ -92,10 +92,6 @@ fn is_below_private(dir: &Path) -> io::Result<bool> {
     Ok(dir.canonicalize()?.ancestors().any(is_private))
 }
 
-fn refusal(message: &str) -> io::Error {
-    io::Error::other(message)
-}
-
 fn user() -> u32 {
     rustix::process::geteuid().as_raw()
 }
@@ -104,9 +100,9 @@ fn user() -> u32 {
 /// directory. The list need not be complete, because Muster makes a directory private before it
 /// writes to it.
 const OWN_NAMES: &str = "added-sites append.lock catalogs digests factories failed foremen in-place \
-    job-logs kept last-run.jsonl masters nodes own passwords projects queues records repeated \
-    restored-deployment.json results runs services sites sources ssh startup-variables state-dirs \
-    stores streams submitted tunnel-port workers \
+    job-logs kept last last-key last-origin last-run.jsonl masters nodes own passwords projects queues \
+    records repeated restored-deployment.json results runs services sites sources ssh startup-variables \
+    state-dirs stores streams submitted tunnel-port workers \
     events.jsonl files format identity.pem jobs journal lock owner pools port python site.toml slots \
     addresses authority.key authority.pem catalog contacts invitations members roles trust";
 const OWN_PREFIXES: [&str; 4] = ["made-", "map-", "muster-", ".nfs"];

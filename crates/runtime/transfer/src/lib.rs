@@ -97,13 +97,12 @@ pub struct PoolGuard {
 
 impl Drop for PoolGuard {
     fn drop(&mut self) {
-        self.pool.with_state(|state| {
-            let connection = state.links.get(&self.peer);
-            if connection.is_some_and(|(number, _)| *number == self.number) {
-                state.links.remove(&self.peer);
-                state.pushes.remove(&self.peer);
-            }
-        });
+        let mut state = self.pool.state.locked();
+        let connection = state.links.get(&self.peer);
+        if connection.is_some_and(|(number, _)| *number == self.number) {
+            state.links.remove(&self.peer);
+            state.pushes.remove(&self.peer);
+        }
     }
 }
 
@@ -112,14 +111,14 @@ impl ConnectionPool {
     #[must_use]
     pub fn insert(self: &Arc<Self>, link: Link) -> PoolGuard {
         let peer = link.peer().clone();
-        let (number, older) = self.with_state(|state| {
-            state.last_connection_number += 1;
-            let number = state.last_connection_number;
-            if matches!(peer.role, Role::Master | Role::Foreman) {
-                state.pushes.insert(peer.clone(), Arc::default());
-            }
-            (number, state.links.insert(peer.clone(), (number, link)))
-        });
+        let mut state = self.state.locked();
+        state.last_connection_number += 1;
+        let number = state.last_connection_number;
+        if matches!(peer.role, Role::Master | Role::Foreman) {
+            state.pushes.insert(peer.clone(), Arc::default());
+        }
+        let older = state.links.insert(peer.clone(), (number, link));
+        drop(state);
         if let Some((_, older)) = older {
             older.close(CloseCode::Superseded);
         }
@@ -146,7 +145,7 @@ impl ConnectionPool {
 
     /// Returns the push state of the connection to a master or foreman, if connected.
     pub fn pushes(&self, peer: &Peer) -> Option<Arc<Pushes>> {
-        self.with_state(|state| state.pushes.get(peer).cloned())
+        self.state.locked().pushes.get(peer).cloned()
     }
 
     /// Returns how many bytes may be requested from `peer` at once, or 0 if there is no connection.
@@ -169,32 +168,27 @@ impl ConnectionPool {
     /// requesting worker serves files to others.
     fn site_peers(&self, link: &Link, digest: Digest, port: u16) -> Vec<SitePeer> {
         let address = SocketAddr::new(link.remote_address().ip(), port);
-        self.with_state(|state| {
-            let connections = &state.links;
-            let is_connected = |peer: &SitePeer| {
-                let peer = Peer { name: peer.name.clone(), ..link.peer().clone() };
-                connections.get(&peer).is_some_and(|(_, connection)| !connection.is_closed())
-            };
-            state.broadcast_trees.join(digest, link.peer(), address, is_connected)
-        })
+        let mut guard = self.state.locked();
+        let state = &mut *guard;
+        let connections = &state.links;
+        let is_connected = |peer: &SitePeer| {
+            let peer = Peer { name: peer.name.clone(), ..link.peer().clone() };
+            connections.get(&peer).is_some_and(|(_, connection)| !connection.is_closed())
+        };
+        state.broadcast_trees.join(digest, link.peer(), address, is_connected)
     }
 
     /// Closes all connections.
     pub fn close(&self, code: CloseCode) {
-        let connections = self.with_state(|state| std::mem::take(&mut state.links));
+        let connections = std::mem::take(&mut self.state.locked().links);
         for (_, link) in connections.into_values() {
             link.close(code);
         }
     }
 
     fn get(&self, peer: &Peer) -> Option<Link> {
-        let link = self.with_state(|state| state.links.get(peer).map(|(_, link)| link.clone()));
+        let link = self.state.locked().links.get(peer).map(|(_, link)| link.clone());
         link.filter(|link| !link.is_closed())
-    }
-
-    fn with_state<T>(&self, change: impl FnOnce(&mut PoolState) -> T) -> T {
-        // A panic cannot leave the map half changed, so a poisoned lock is still consistent.
-        change(&mut self.state.locked())
     }
 }
 

@@ -103,21 +103,20 @@ impl SitePeers {
         let connected = timeout(DIAL_TIMEOUT, dialled).await;
         let link = connected.ok().and_then(Result::ok);
         let link = link.filter(|link| *link.peer() == expected_peer);
-        self.with_state(|state| {
-            if link.is_some() {
-                state.failures = 0;
-                return;
-            }
-            state.failures += 1;
-            if state.failures >= FAILURES_MAX {
-                state.failures = 0;
-                state.paused_until = self.clock.now() + FAILURE_PAUSE;
-                tracing::info!(
-                    "other workers of the site cannot be reached; fetching files from the parent"
-                );
-            }
-        });
-        link
+        let mut state = self.state.locked();
+        if link.is_some() {
+            state.failures = 0;
+            return link;
+        }
+        state.failures += 1;
+        if state.failures >= FAILURES_MAX {
+            state.failures = 0;
+            state.paused_until = self.clock.now() + FAILURE_PAUSE;
+            tracing::info!(
+                "other workers of the site cannot be reached; fetching files from the parent"
+            );
+        }
+        None
     }
 
     /// Starts listening if necessary, and returns the port to announce to the parent. If listening
@@ -126,32 +125,27 @@ impl SitePeers {
     ///
     /// Returns `None` while peer transfers are paused.
     fn open_listener(&self, parent: IpAddr) -> Option<u16> {
-        self.with_state(|state| {
-            if self.clock.now() < state.paused_until {
-                return None;
-            }
-            Some(*state.port.get_or_insert_with(|| {
-                let bind_address = SocketAddr::new(local_address_for(parent), 0);
-                match listen(bind_address, &self.credentials, &[Role::Worker]) {
-                    Ok(listener) => {
-                        let port = listener.local_address().port();
-                        let site = self.credentials.peer().site.clone();
-                        let task = serve_peers(listener, site, self.store.clone());
-                        state.tasks.spawn("site-peers", task);
-                        port
-                    }
-                    Err(error) => {
-                        tracing::warn!(why = %error, "files are not served to other workers");
-                        0
-                    }
+        let mut guard = self.state.locked();
+        let state = &mut *guard;
+        if self.clock.now() < state.paused_until {
+            return None;
+        }
+        Some(*state.port.get_or_insert_with(|| {
+            let bind_address = SocketAddr::new(local_address_for(parent), 0);
+            match listen(bind_address, &self.credentials, &[Role::Worker]) {
+                Ok(listener) => {
+                    let port = listener.local_address().port();
+                    let site = self.credentials.peer().site.clone();
+                    let task = serve_peers(listener, site, self.store.clone());
+                    state.tasks.spawn("site-peers", task);
+                    port
                 }
-            }))
-        })
-    }
-
-    fn with_state<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        // The fields are independent of each other, so a poisoned lock is still consistent.
-        change(&mut self.state.locked())
+                Err(error) => {
+                    tracing::warn!(why = %error, "files are not served to other workers");
+                    0
+                }
+            }
+        }))
     }
 }
 

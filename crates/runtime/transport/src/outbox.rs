@@ -77,17 +77,17 @@ impl LinkOutbox {
 
     /// Returns whether everything has been passed to the transport.
     pub fn is_empty(&self) -> bool {
-        self.with_state(|state| state.queued.is_empty() && state.in_flight == 0)
+        let state = self.state.locked();
+        state.queued.is_empty() && state.in_flight == 0
     }
 
     fn append(&self, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), Overflow> {
-        self.with_state(|state| {
-            write(&mut state.queued);
-            if state.queued.len() + state.in_flight > LINK_QUEUE_BYTES_MAX {
-                return Err(Overflow);
-            }
-            Ok(())
-        })
+        let mut state = self.state.locked();
+        write(&mut state.queued);
+        if state.queued.len() + state.in_flight > LINK_QUEUE_BYTES_MAX {
+            return Err(Overflow);
+        }
+        Ok(())
     }
 
     /// Moves all queued bytes into `bytes`, and returns what the writer should do next.
@@ -97,20 +97,14 @@ impl LinkOutbox {
         // Read the close flag before taking the queue, so that no frame queued before the close is
         // missed.
         let closing = *self.closing.borrow();
-        self.with_state(|state| {
-            mem::swap(&mut state.queued, bytes);
-            state.in_flight = bytes.len();
-            match closing {
-                _ if !bytes.is_empty() => WriterStep::Send,
-                Some(_) => WriterStep::Finish,
-                None => WriterStep::Wait,
-            }
-        })
-    }
-
-    fn with_state<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        // Ignore poisoning, because a panic cannot leave the state half updated.
-        change(&mut self.state.locked())
+        let mut state = self.state.locked();
+        mem::swap(&mut state.queued, bytes);
+        state.in_flight = bytes.len();
+        match closing {
+            _ if !bytes.is_empty() => WriterStep::Send,
+            Some(_) => WriterStep::Finish,
+            None => WriterStep::Wait,
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use std::ops::Range;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::Scenario;
 use super::parse::{InvalidScenario, Problem, line_of, parse_document};
 use super::tables::{Shape, find_conflict, keys_of, shape_of};
 
@@ -258,28 +259,34 @@ pub type Override = (String, String);
 /// A named set of overrides.
 pub type Variant = (String, Vec<Override>);
 
-/// Returns the variants in `[variants.NAME]`, in the order of the file.
-pub(super) fn variants(text: &str) -> Result<Vec<Variant>, InvalidScenario> {
-    let document = parse_document(text)?;
-    let Some(entry) = document.get_ref().get("variants") else {
-        return Ok(Vec::new());
-    };
-    let format_error = |offset: usize| InvalidScenario {
-        line: line_of(text, offset),
-        message:
-            "variants are written as [variants.NAME] with a line `key = value` for each change"
-                .to_owned(),
-    };
-    let table = entry.get_ref().as_table();
-    let mut found = Vec::new();
-    for (name, overrides) in table.ok_or_else(|| format_error(entry.span().start))? {
-        let table = overrides.get_ref().as_table();
-        let table = table.ok_or_else(|| format_error(overrides.span().start))?;
-        let offset = name.span().start;
-        found.push((offset, (name.get_ref().to_string(), flatten(text, table))));
+impl Scenario {
+    /// Returns a scenario's variants, in order.
+    ///
+    /// # Errors
+    /// Fails if the text is not TOML, or `variants` are not tables of overrides. Overrides are
+    /// checked only when they are applied.
+    pub fn variants(text: &str) -> Result<Vec<Variant>, InvalidScenario> {
+        let document = parse_document(text)?;
+        let Some(entry) = document.get_ref().get("variants") else {
+            return Ok(Vec::new());
+        };
+        let format_error = |offset: usize| InvalidScenario {
+            line: line_of(text, offset),
+            message:
+                "variants are written as [variants.NAME] with a line `key = value` for each change"
+                    .to_owned(),
+        };
+        let table = entry.get_ref().as_table();
+        let mut found = Vec::new();
+        for (name, overrides) in table.ok_or_else(|| format_error(entry.span().start))? {
+            let table = overrides.get_ref().as_table();
+            let table = table.ok_or_else(|| format_error(overrides.span().start))?;
+            let offset = name.span().start;
+            found.push((offset, (name.get_ref().to_string(), flatten(text, table))));
+        }
+        found.sort_by_key(|(offset, _)| *offset);
+        Ok(found.into_iter().map(|(_, variant)| variant).collect())
     }
-    found.sort_by_key(|(offset, _)| *offset);
-    Ok(found.into_iter().map(|(_, variant)| variant).collect())
 }
 
 /// Flattens a table to dotted keys and their raw TOML values, in file order.

@@ -32,37 +32,52 @@ pub(super) type Problem = Spanned<String>;
 /// The position of a problem that concerns the whole scenario.
 pub(super) const NOWHERE: Range<usize> = usize::MAX..usize::MAX;
 
-/// See [`Scenario::load`].
-pub(super) fn load(
-    text: &str,
-    overrides: &[Override],
-    read: &mut dyn FnMut(&str) -> Result<String, String>,
-) -> Result<Scenario, InvalidScenario> {
-    let mut document = parse_document(text)?;
-    let mut overrides = OverrideSet::new(overrides, text.len());
-    let mut loader = Loader {
-        read,
-        files: BTreeMap::new(),
-        references: Vec::new(),
-        notes: BTreeSet::new(),
-        skipped_rows: BTreeSet::new(),
-    };
-    let result = overrides.apply(document.get_mut()).and_then(|()| {
-        let table = ScenarioTable::deserialize(Deserializer::from(document));
-        let table = table.map_err(|error| describe_error(&error))?;
-        overrides.check_all_used()?;
-        loader.build_scenario(table)
-    });
-    result.map_err(|problem| {
-        let offset = problem.span().start;
-        let message = problem.into_inner();
-        match overrides.at(offset) {
-            Some((key, value)) => {
-                InvalidScenario { line: None, message: format!("in {key}={value}: {message}") }
+impl Scenario {
+    /// Parses a scenario and applies overrides, of which later ones take precedence. `read` is
+    /// called to load each file that the scenario refers to.
+    ///
+    /// An override's key has one of two forms:
+    ///
+    /// - A path, such as `span`, `pool.condor.eviction` or `site.campus.link.latency`. It selects
+    ///   work by its `category`, an event by its `label`, and other tables by their `name`.
+    /// - A bare key, such as `fast_abort` or `bandwidth`. It is set in every table that allows it,
+    ///   except in distributions.
+    ///
+    /// The value is TOML or an unquoted string. The value `none` removes the key.
+    ///
+    /// # Errors
+    /// Fails if the scenario or an override is invalid.
+    pub fn load(
+        text: &str,
+        overrides: &[Override],
+        read: &mut dyn FnMut(&str) -> Result<String, String>,
+    ) -> Result<Self, InvalidScenario> {
+        let mut document = parse_document(text)?;
+        let mut overrides = OverrideSet::new(overrides, text.len());
+        let mut loader = Loader {
+            read,
+            files: BTreeMap::new(),
+            references: Vec::new(),
+            notes: BTreeSet::new(),
+            skipped_rows: BTreeSet::new(),
+        };
+        let result = overrides.apply(document.get_mut()).and_then(|()| {
+            let table = ScenarioTable::deserialize(Deserializer::from(document));
+            let table = table.map_err(|error| describe_error(&error))?;
+            overrides.check_all_used()?;
+            loader.build_scenario(table)
+        });
+        result.map_err(|problem| {
+            let offset = problem.span().start;
+            let message = problem.into_inner();
+            match overrides.at(offset) {
+                Some((key, value)) => {
+                    InvalidScenario { line: None, message: format!("in {key}={value}: {message}") }
+                }
+                None => InvalidScenario { line: line_of(text, offset), message },
             }
-            None => InvalidScenario { line: line_of(text, offset), message },
-        }
-    })
+        })
+    }
 }
 
 pub(super) fn parse_document(text: &str) -> Result<Spanned<DeTable<'_>>, InvalidScenario> {

@@ -22,7 +22,6 @@ use muster_store::glob::ExcludedPaths;
 use muster_study::sent_files::SentFiles;
 
 use crate::arguments::{CommandPattern, CommandWord, Row};
-use crate::input_pattern::is_input_pattern;
 use crate::sandbox_name::{outside_relative_name, sandbox_name_of};
 
 pub use declared_outputs::DeclaredOutputs;
@@ -146,12 +145,6 @@ impl CommandFiles {
             search.add_word_of_row(original, word, sandbox_row);
         }
         search.found
-    }
-
-    /// Returns `input` itself, followed by its matches if it is a glob.
-    pub fn expand(&self, input: &str) -> Vec<String> {
-        let matches = is_input_pattern(input).then(|| self.listings.matches(input));
-        [vec![input.to_owned()], matches.unwrap_or_default()].concat()
     }
 
     /// Returns the warnings added since the last call.

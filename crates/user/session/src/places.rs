@@ -33,7 +33,7 @@ use muster_study::records::deliveries::{Delivery, DeliveryFinder};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
 
 use origin::{FileAtSubmit, TaskOrigin};
-pub use renamed::{RenameReason, RenamedResult};
+pub use renamed::{RenameReason, RenamedResult, display_path};
 use replacement::{Collision, Verdict};
 
 /// Tracks the results that a command or queue has written, and the results that it could not write

@@ -134,11 +134,6 @@ impl Study {
         Ok(first_runs)
     }
 
-    /// Finds the rows that later rows have replaced. Until then, no row counts as replaced.
-    pub fn find_replaced(&mut self) -> Result<(), CommandError> {
-        replaced::find(self)
-    }
-
     /// Adds the tasks and the states that a master knows.
     pub fn join(&mut self, master: &MasterTasks) -> Result<(), CommandError> {
         // Another command may have recorded a result that the master now reports as delivered.

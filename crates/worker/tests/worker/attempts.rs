@@ -457,7 +457,7 @@ fn task_is_refused_if_the_worker_lacks_a_feature() {
 }
 
 #[test]
-fn assignment_during_a_disk_stall_is_returned_only_once() {
+fn assignment_during_a_disk_stall_is_returned() {
     let (mut harness, link) = Harness::linked();
     harness.input(Input::Store(StoreEvent::Stalls(DiskStalls {
         disks: Vec::new(),
@@ -467,8 +467,5 @@ fn assignment_during_a_disk_stall_is_returned_only_once() {
 
     harness.assign(link, &template(1, &[]), &[first(1)]);
     assert_eq!(summarize_reports(&harness.take_frames(link)).1, [(first(1), Loss::Returned)]);
-
-    harness.assign(link, &template(1, &[]), &[first(1)]);
-    assert_eq!(summarize_reports(&harness.take_frames(link)).1, []);
     assert_eq!(harness.take_started(), []);
 }

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile, RunResult};
+use muster_proto::outcome::{Outcome, ReturnedFile, RunResult};
 use muster_proto::task::{Dependency, FileRef, InputFile, InputKind, OutputLocation};
 use muster_proto::{MasterId, RelPath, Span, TaskId, TaskKey, Time};
 
@@ -46,7 +46,9 @@ impl ReferenceChecker {
         outcome: &Outcome,
         findings: &mut Findings<'_>,
     ) {
-        let (Some(entry), Some(ran)) = (book.get(key), successful_result(outcome)) else {
+        let (Some(entry), Some(ran)) =
+            (book.get(key), outcome.run_result().filter(|ran| ran.result.is_ok()))
+        else {
             return;
         };
         let task = &*entry.description;
@@ -126,13 +128,6 @@ impl ReferenceChecker {
     }
 }
 
-fn successful_result(outcome: &Outcome) -> Option<&RunResult> {
-    match &outcome.kind {
-        OutcomeKind::Ran { ran, .. } if ran.result.is_ok() => Some(ran),
-        _ => None,
-    }
-}
-
 /// Returns the recorded versions of the output that `dependency` reads. There can be several,
 /// because a lost output may be recomputed with different contents.
 fn versions(book: &TaskBook, master: MasterId, dependency: &Dependency) -> Vec<Files> {
@@ -158,7 +153,10 @@ fn versions(book: &TaskBook, master: MasterId, dependency: &Dependency) -> Vec<F
     // The producer, together with its retries and recomputations.
     let family = book.family(master, dependency.last);
     family
-        .filter_map(|task| version(successful_result(&task.outcome.as_ref()?.0)?, task.origin))
+        .filter_map(|task| {
+            let ran = task.outcome.as_ref()?.0.run_result()?;
+            if ran.result.is_ok() { version(ran, task.origin) } else { None }
+        })
         .collect()
 }
 

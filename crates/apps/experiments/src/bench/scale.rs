@@ -3,6 +3,8 @@
 use std::path::Path;
 
 use clap::Args;
+use muster_host::output::write_stdout;
+use muster_node::runtime::SystemError;
 use muster_node::runtime::runtime;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
@@ -12,7 +14,6 @@ use muster_session::scratch::{Cleanup, command_scratch};
 use muster_sim::scenario::Costs;
 use serde::Serialize;
 
-use crate::output::print;
 use crate::role_costs::{CostMeter, RoleCosts};
 
 /// Options of `bench scale`.
@@ -60,11 +61,12 @@ pub fn run(args: &ScaleArgs) -> Result<(), CommandError> {
     let runtime = runtime()?;
     for &foremen in &args.foremen {
         let results = runtime.block_on(measure(scratch.path(), args, foremen))?;
-        print(&if args.json {
+        write_stdout(if args.json {
             format!("{}\n", serde_json::json!(results))
         } else {
             format_results(&results)
-        })?;
+        })
+        .map_err(SystemError)?;
     }
     Ok(())
 }

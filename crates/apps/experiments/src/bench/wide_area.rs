@@ -9,6 +9,7 @@ use std::path::Path;
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use muster_host::output::write_stdout;
 use muster_node::runtime::{SystemError, runtime};
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
@@ -20,7 +21,6 @@ use muster_sim::validation::wide_area::{WideAreaLink, WorkShape, predict_seconds
 use serde::Serialize;
 
 use super::median;
-use crate::output::print;
 use crate::{SimError, calibrate, real_run};
 
 /// Options of `bench wide-area`.
@@ -106,7 +106,7 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
             simulated_seconds: simulated.map_err(|bad| SimError::Scenario { path, bad })?,
         };
         if args.json {
-            print(&format!("{}\n", serde_json::json!(results)))?;
+            write_stdout(format!("{}\n", serde_json::json!(results))).map_err(SystemError)?;
         }
         let [time, lower_bound, simulated] = [seconds, least_seconds, results.simulated_seconds]
             .map(|seconds| format!("{seconds:.2} s"));
@@ -114,7 +114,7 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
         table.row([&shape.description(), &time, &lower_bound, &ratio, &simulated]);
     }
     if !args.json {
-        print(&table.to_string())?;
+        write_stdout(table.to_string()).map_err(SystemError)?;
     }
     Ok(())
 }

@@ -14,6 +14,7 @@ use muster_proto::wire::JobEndCause;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+pub use self::objects::{check_pod, default_pod};
 use super::handler::{Delivery, Handler};
 use super::{CommandInput, CommandLine, JobShape, JobSubmission, ListCommand};
 use crate::{Definition, Job, JobId, ListedJob, ProgramUrl};
@@ -33,7 +34,7 @@ pub struct KubernetesSettings {
     pub program: Option<ProgramUrl>,
     /// The user's template, as written.
     pub template: Option<String>,
-    /// [`KubernetesSettings::default_pod`], with the user's template merged in.
+    /// [`default_pod`], with the user's template merged in.
     pub pod: Value,
 }
 
@@ -41,16 +42,6 @@ impl KubernetesSettings {
     /// BusyBox, pinned by the digest of its index for all CPU architectures.
     pub const DEFAULT_INIT_IMAGE: &str =
         "busybox:1.37.0@sha256:37f7b378a29ceb4c551b1b5582e27747b855bbfaa73fa11914fe0df028dc581f";
-
-    /// Returns the parts of a pod that a template may change.
-    pub fn default_pod() -> Value {
-        objects::default_pod()
-    }
-
-    /// Refuses a merged template that sets what the pool must decide.
-    pub fn check_pod(pod: &Value) -> Result<(), String> {
-        objects::check_pod(pod)
-    }
 
     fn kubectl(&self, definition: &Definition, args: &[&str]) -> CommandLine {
         let mut line = CommandLine::new(["kubectl"]);

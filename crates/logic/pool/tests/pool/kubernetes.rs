@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use muster_pool::systems::check_pod;
+use muster_pool::systems::default_pod;
 use muster_pool::systems::{CommandInput, CommandLine, JobSubmission, KubernetesSettings, Program};
 use muster_pool::{
     BatchSystem, Definition, Job, JobFiles, JobRequest, ListedJob, ListedState, Pool,
@@ -145,9 +147,9 @@ fn a_quota_that_stays_full_never_pauses_the_pool_for_good() {
 #[test]
 fn a_template_that_would_have_no_effect_or_set_the_size_is_refused() {
     let check = |change: fn(&mut Value)| {
-        let mut pod = KubernetesSettings::default_pod();
+        let mut pod = default_pod();
         change(&mut pod);
-        KubernetesSettings::check_pod(&pod)
+        check_pod(&pod)
     };
 
     assert_eq!(check(|pod| pod["spec"]["tolerations"] = json!([])), Ok(()));
@@ -177,7 +179,7 @@ fn pool() -> Definition {
         namespace: "n".to_owned(),
         program: None,
         template: None,
-        pod: KubernetesSettings::default_pod(),
+        pod: default_pod(),
     };
     Definition::new("My_Lab", "0a", BatchSystem::Kubernetes(Box::new(settings)))
 }

@@ -6,6 +6,7 @@
 
 use std::io;
 
+use muster_host::output::print_warnings;
 use muster_plan::ensemble::{EnsembleSpec, MapSpec};
 use muster_plan::in_place::MarkerLifetime;
 use muster_proto::TaskId;
@@ -20,7 +21,6 @@ use muster_study::records::run_record::RunStart;
 
 use crate::args::failure_limit::HaltCondition;
 use crate::args::{MasterAddressArgs, SubmitArgs, TaskHosts};
-use crate::output::print_warnings;
 
 /// Rebuilds task plans from recorded command lines, for a retry at one master.
 pub(super) struct RecordedCommands<'a> {

@@ -15,6 +15,7 @@ use std::{env, io};
 
 use muster_embedded::embedded::{EmbeddedFederation, FederationPlan, site_name};
 use muster_host::clock::Clock;
+use muster_host::output::print_warnings;
 use muster_node::daemon::DaemonError;
 use muster_node::host::Pinning;
 use muster_plan::ensemble::Ensemble;
@@ -29,7 +30,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::allocation::Allocation;
 use crate::allocation::node_plan::{NodePlan, PlanDir};
-use crate::output::print_warnings;
 
 /// The workers on the nodes of a batch job. They are stopped on drop.
 pub struct NodeWorkers {

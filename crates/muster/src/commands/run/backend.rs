@@ -1,6 +1,7 @@
 //! Starts or connects to the federation that executes a `muster run`.
 
 use muster_embedded::embedded::{EmbeddedFederation, FederationPlan};
+use muster_host::output::print_warnings;
 use muster_node::host::{Pinning, is_in_batch_job};
 use muster_plan::ensemble::Ensemble;
 use muster_plan::task_options::{InheritedVariables, select_variables};
@@ -23,7 +24,6 @@ use crate::allocation::Allocation;
 use crate::allocation::node_plan::is_same_on_all_nodes;
 use crate::args::RECONNECT_TIMEOUT;
 use crate::error::InvalidOptions;
-use crate::output::print_warnings;
 
 const CHECKPOINTS_END_WITH_JOB: &str = "the checkpoints of sandboxes end with this job, so --resume in \
     another job starts unfinished tasks from the beginning; with --in-place, they continue";

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use muster_experiments::reports::simulation::{Comparison, Side};
 use muster_experiments::{Repeats, ScenarioSource, SimError, Simulation, simulate_all};
+use muster_host::output::print_warnings;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_sim::run::RunReport;
 use muster_sim::scenario::{Override, sweep};
@@ -15,7 +16,7 @@ use serde_json::Value;
 
 use super::report_files::ReportFiles;
 use crate::error::JsonError;
-use crate::output::{print, print_warnings};
+use crate::output::print;
 
 /// Compare scenarios, their variants, or saved reports, with ratios to the first
 #[derive(Args, Debug)]

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use clap::Args;
 use muster_experiments::SimError;
 use muster_experiments::makeflow_work::jobs_of;
+use muster_host::output::print_warnings;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::amounts;
@@ -20,7 +21,7 @@ use muster_workflow::makeflow::log::run_times;
 use muster_workflow::makeflow::{Forecast, Makeflow};
 use serde_json::json;
 
-use crate::output::{print, print_warnings};
+use crate::output::print;
 
 /// Predict a Makeflow workflow's run time, critical path and best number of workers
 #[derive(Args, Debug)]

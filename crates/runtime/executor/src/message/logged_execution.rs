@@ -110,7 +110,7 @@ impl Serialize for FinishedExecution {
     }
 }
 
-/// Deserializes a trailing field that is absent from older result logs, using the default on any
+/// Deserializes a trailing field that a stored entry may lack, using the default on any
 /// error. A malformed field is still detected: it leaves unread bytes, so the decoder rejects the
 /// whole entry.
 #[allow(clippy::unnecessary_wraps, reason = "serde calls it")]

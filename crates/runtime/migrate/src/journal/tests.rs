@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use muster_proto::{tagged, task as model};
-use muster_testkit::golden::{assert_golden_bytes, read_hex};
+use muster_testkit::golden::{assert_golden, read_hex};
 
 use super::outcome::{Outcome, read_measurements};
 use super::task::{TaskBody, Template};
@@ -41,9 +41,10 @@ fn payload(name: &str, schema: u16) -> Vec<u8> {
 }
 
 fn assert_converted(name: &str, schema: u16, value: &impl serde::Serialize) {
-    let mut bytes = Vec::new();
-    tagged::append(value, &mut bytes);
-    assert_golden_bytes(env!("CARGO_MANIFEST_DIR"), &format!("{name}-from-{schema}"), &bytes);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join(format!("tests/golden/{name}-from-{schema}.json"));
+    let json = serde_json::to_string(value).unwrap() + "\n";
+    assert_golden(&path, &json, "the conversion of stored data has changed");
 }
 
 /// The length of a message's header.

@@ -29,7 +29,7 @@ impl ChildLinks {
     /// take one keep-alive interval.
     pub async fn admit(&self, link: &Link) -> Option<ChildLinkGuard> {
         let peer = link.peer().clone();
-        let existing = self.with_links(|links| links.get(&peer).cloned());
+        let existing = self.links.locked().get(&peer).cloned();
         let previous_generation = existing.as_ref().map(|(generation, _)| *generation);
         if let Some((_, existing)) = &existing
             && !existing.is_closed()
@@ -37,32 +37,26 @@ impl ChildLinks {
         {
             return None;
         }
-        self.with_links(|links| {
-            let current = links.get(&peer).map(|(generation, _)| *generation);
-            // Refuse `link` if yet another connection with this name was registered during the
-            // liveness check. The refused child retries, and the newer connection is then checked
-            // for liveness.
-            if current.is_some() && current != previous_generation {
-                return None;
-            }
-            let generation = previous_generation.unwrap_or_default() + 1;
-            links.insert(peer.clone(), (generation, link.clone()));
-            Some(ChildLinkGuard { children: self.clone(), peer, generation })
-        })
-    }
-
-    fn with_links<T>(&self, access: impl FnOnce(&mut BTreeMap<Peer, (u64, Link)>) -> T) -> T {
-        access(&mut self.links.locked())
+        let mut links = self.links.locked();
+        let current = links.get(&peer).map(|(generation, _)| *generation);
+        // Refuse `link` if yet another connection with this name was registered during the
+        // liveness check. The refused child retries, and the newer connection is then checked
+        // for liveness.
+        if current.is_some() && current != previous_generation {
+            return None;
+        }
+        let generation = previous_generation.unwrap_or_default() + 1;
+        links.insert(peer.clone(), (generation, link.clone()));
+        Some(ChildLinkGuard { children: self.clone(), peer, generation })
     }
 }
 
 impl Drop for ChildLinkGuard {
     fn drop(&mut self) {
-        self.children.with_links(|links| {
-            let current = links.get(&self.peer);
-            if current.is_some_and(|(generation, _)| *generation == self.generation) {
-                links.remove(&self.peer);
-            }
-        });
+        let mut links = self.children.links.locked();
+        let current = links.get(&self.peer);
+        if current.is_some_and(|(generation, _)| *generation == self.generation) {
+            links.remove(&self.peer);
+        }
     }
 }

@@ -9,14 +9,12 @@ use muster_proto::features::{LIBRARY, PROCESSOR};
 pub fn host_features() -> Vec<String> {
     let output = Command::new("getconf").arg("GNU_LIBC_VERSION").output();
     // If `getconf` is missing, assume that glibc is too.
-    let glibc_version =
-        output.map_or_else(|_| String::new(), |output| to_string_lossy(&output.stdout));
+    let glibc_version = output.map_or_else(
+        |_| String::new(),
+        |output| String::from_utf8_lossy(&output.stdout).into_owned(),
+    );
     let levels = (1..=processor_level()).map(|level| format!("{PROCESSOR}{level}"));
     levels.chain(glibc_features(&glibc_version)).collect()
-}
-
-fn to_string_lossy(text: &[u8]) -> String {
-    String::from_utf8_lossy(text).into_owned()
 }
 
 /// Parses text such as `glibc 2.36`. Returns a feature for that version and each older one, because

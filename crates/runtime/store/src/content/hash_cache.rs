@@ -92,15 +92,6 @@ impl HashCache {
         }
     }
 
-    /// Number of cached files.
-    pub fn len(&self) -> usize {
-        self.files.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.files.is_empty()
-    }
-
     fn forget(&mut self, path: &Path) -> Option<CacheEntry> {
         let entry = self.files.remove(path)?;
         self.paths_by_use.remove(&entry.last_use);
@@ -147,7 +138,7 @@ mod tests {
                 "a lookup with a changed stamp removes the entry"
             );
         }
-        assert!(cache.is_empty() && cache.paths_by_use.is_empty());
+        assert!(cache.files.is_empty() && cache.paths_by_use.is_empty());
     }
 
     #[test]
@@ -170,6 +161,6 @@ mod tests {
             cache.get(Path::new("a"), STAMP).is_some()
                 && cache.get(Path::new("c"), STAMP).is_some()
         );
-        assert_eq!((cache.len(), cache.paths_by_use.len()), (2, 2));
+        assert_eq!((cache.files.len(), cache.paths_by_use.len()), (2, 2));
     }
 }

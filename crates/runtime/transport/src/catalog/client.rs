@@ -242,7 +242,7 @@ impl CatalogClient {
                 | CommandReply::Done { .. }
                 | CommandReply::Granted { .. } => {}
             }
-            self.with_sessions(|sessions| sessions.push(session));
+            self.idle_sessions.locked().push(session);
             return match reply {
                 CommandReply::Refused(refusal) => Err(CatalogError::Refused(refusal)),
                 CommandReply::SessionOpened { .. }
@@ -369,12 +369,8 @@ impl CatalogClient {
         self.clock.now() + Span::of(time_limit)
     }
 
-    fn with_sessions<T>(&self, access: impl FnOnce(&mut Vec<Session>) -> T) -> T {
-        access(&mut self.idle_sessions.locked())
-    }
-
     fn take_session(&self) -> Option<Session> {
-        self.with_sessions(Vec::pop)
+        self.idle_sessions.locked().pop()
     }
 
     async fn open_session(&self, deadline: Time) -> Result<Session, CatalogError> {

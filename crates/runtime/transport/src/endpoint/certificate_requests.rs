@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use muster_proto::Role;
+use muster_proto::certificates::decode;
 use muster_proto::certificates::{
     CERTIFICATE_MESSAGE_BYTES_MAX, CertificateRefusal, CertificateReply, CertificateRequest,
 };
@@ -73,7 +74,7 @@ async fn send_request(
     request: &[u8],
 ) -> Result<CertificateReply, DialError> {
     let link = connect(address, credentials).await?;
-    let reply = exchange(&link, request).await.and_then(|bytes| CertificateReply::decode(&bytes));
+    let reply = exchange(&link, request).await.and_then(|bytes| decode::<CertificateReply>(&bytes));
     let reason = if link.is_closed() { link.closed().await } else { CloseReason::TimedOut };
     // Close the link cleanly, or the peer would keep waiting after this process has exited.
     link.finish(CloseCode::Done).await;

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use muster_proto::certificates::decode;
 use muster_proto::certificates::{
     CertificateRefusal, CertificateReply, CertificateRequest, HOPS_MAX, TrustQuery,
 };
@@ -57,7 +58,7 @@ struct ForwardingGuard<'a> {
 
 impl Drop for ForwardingGuard<'_> {
     fn drop(&mut self) {
-        self.service.with_forwarding(|state| state.forwarded_signatures.remove(self.signature));
+        self.service.forwarding.locked().forwarded_signatures.remove(self.signature);
     }
 }
 
@@ -120,7 +121,7 @@ impl CertificateService {
             }
             return Some(());
         }
-        let reply = self.answer(connection, CertificateRequest::decode(&bytes)?).await;
+        let reply = self.answer(connection, decode::<CertificateRequest>(&bytes)?).await;
         let send_reply = async {
             write(&mut send_stream, &reply.encode()).await?;
             send_stream.stopped().await.ok()
@@ -145,8 +146,7 @@ impl CertificateService {
         let shared_reply = peer_chain(connection).first().and_then(|peer_certificate| {
             requests::shared_credentials_reply(credentials, &request, peer_certificate)
         });
-        let is_unreachable =
-            self.with_forwarding(|state| self.clock.now() < state.unreachable_until);
+        let is_unreachable = self.clock.now() < self.forwarding.locked().unreachable_until;
         let time_limit = match shared_reply {
             Some(shared_reply) if is_unreachable => return shared_reply,
             Some(_) => WORKER_TIMEOUT,
@@ -161,9 +161,7 @@ impl CertificateService {
             credentials.record_refusal(member, refusal);
         }
         if reply.is_none() && shared_reply.is_some() {
-            self.with_forwarding(|state| {
-                state.unreachable_until = self.clock.now() + UNREACHABLE_FOR
-            });
+            self.forwarding.locked().unreachable_until = self.clock.now() + UNREACHABLE_FOR;
         }
         reply.or(shared_reply).unwrap_or(CertificateReply::Refused(CertificateRefusal::NoAuthority))
     }
@@ -196,9 +194,7 @@ impl CertificateService {
         request.hops = request.hops.saturating_add(1);
         // Stop a request that has been forwarded too often, or that has come back in a loop.
         if request.hops > HOPS_MAX
-            || !self.with_forwarding(|state| {
-                state.forwarded_signatures.insert(request.signature.clone())
-            })
+            || !self.forwarding.locked().forwarded_signatures.insert(request.signature.clone())
         {
             return None;
         }
@@ -212,10 +208,6 @@ impl CertificateService {
             self.credentials.trusted().learn(trust);
         }
         (reply != CertificateReply::Refused(CertificateRefusal::NoAuthority)).then_some(reply)
-    }
-
-    fn with_forwarding<T>(&self, access: impl FnOnce(&mut ForwardingState) -> T) -> T {
-        access(&mut self.forwarding.locked())
     }
 }
 

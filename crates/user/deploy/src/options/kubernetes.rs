@@ -7,6 +7,8 @@ use std::{env, fs};
 use clap::Args;
 use muster_node::pools::run_command;
 use muster_plan::arguments::read_text;
+use muster_pool::systems::check_pod;
+use muster_pool::systems::default_pod;
 use muster_pool::systems::{CommandInput, CommandLine, KubernetesSettings};
 use muster_pool::{BatchSystem, Definition, ProgramUrl};
 use muster_proto::diagnostic::CommandError;
@@ -76,7 +78,7 @@ impl KubernetesOptions {
         }
         let (context, namespace) = self.place(kubectl_options)?;
         let template = self.pod_template.as_deref().map(read_template).transpose()?;
-        let pod = template.as_deref().map_or_else(|| Ok(KubernetesSettings::default_pod()), merge);
+        let pod = template.as_deref().map_or_else(|| Ok(default_pod()), merge);
         let pod = pod.map_err(|error| refuse(&format!("--pod-template is refused: {error}")))?;
         let init_image = self.init_image.as_deref();
         Ok(BatchSystem::Kubernetes(Box::new(KubernetesSettings {
@@ -159,9 +161,9 @@ fn read_template(given: &str) -> Result<String, FileError> {
 /// Merges a template into the default pod by Kubernetes's own rules, without asking a server.
 fn merge(template: &str) -> Result<Value, String> {
     let args = ["patch", "--local", "--filename=-", "--output=json", "--patch", template];
-    let default_pod = CommandInput::Text(KubernetesSettings::default_pod().to_string());
+    let default_pod = CommandInput::Text(default_pod().to_string());
     let pod = kubectl(args.map(str::to_owned).into(), default_pod)?;
-    KubernetesSettings::check_pod(&pod).map(|()| pod)
+    check_pod(&pod).map(|()| pod)
 }
 
 fn kubectl(mut words: Vec<String>, input: CommandInput) -> Result<Value, String> {

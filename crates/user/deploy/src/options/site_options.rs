@@ -334,7 +334,7 @@ mod tests {
             namespace: "n".to_owned(),
             program: Some(program),
             template: Some("spec: {}\n".to_owned()),
-            pod: KubernetesSettings::default_pod(),
+            pod: muster_pool::systems::default_pod(),
         };
         let pool = Definition::new("p", "0", BatchSystem::Kubernetes(Box::new(settings)));
 

@@ -284,12 +284,13 @@ mod tests {
             notes: vec![muster_proto::reason::Sentence::cut_text("campus/c: no answer for 2 s")],
             ..StatusReply::default()
         };
-        (status.tasks.waiting, status.failed) = (12, 3);
+        let phases = &mut status.activity.get_or_insert_default().phases;
+        phases.queued = 10;
+        phases.failed = 3;
         let mut view = View::new(LiveProject::default());
         view.project.set_overview_and_status(0, status);
         let text = screen(&mut view);
         assert!(
-            // Each worker holds one of the 12 unfinished tasks, which leaves 10 in the queue.
             text.contains("10 queued") && text.contains("3 failed") && text.contains("5.00 MB"),
             "{text}"
         );

@@ -14,7 +14,7 @@ use muster_proto::limits::TASK_NUMBER_MAX;
 use muster_proto::task_set::TaskSet;
 use muster_report::live::LiveProject;
 use muster_report::live::federation::Federation;
-use muster_report::live::metrics::{MetricsFormat, metrics_with_catalog};
+use muster_report::live::metrics::{MetricsFormat, metrics};
 use muster_report::live::pages::{self, TaskListFilter, WorkerListFilter, query_value};
 use muster_report::live::site_state::Severity;
 use muster_report::markup::{Markup, all};
@@ -77,7 +77,7 @@ impl ServedProjects {
         }
         let project = follower.as_ref().map(|follower| follower.project());
         let catalog = catalog.map(|(catalog, _)| catalog.view());
-        Some(metrics_with_catalog(project.as_deref(), catalog.as_deref(), format))
+        Some(metrics(project.as_deref(), catalog.as_deref(), format))
     }
 
     /// Renders the page at `path`. Returns `None` if there is no such page.

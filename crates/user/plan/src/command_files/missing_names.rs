@@ -9,7 +9,7 @@ use std::collections::{HashMap, HashSet};
 use std::ffi::OsString;
 use std::fs::{self, Metadata};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use muster_proto::sync::Locked as _;
 
@@ -33,7 +33,7 @@ impl MissingNames {
         else {
             return fs::metadata(path).ok();
         };
-        if let Some(Directory { names: Some(names), .. }) = self.lock().get(parent)
+        if let Some(Directory { names: Some(names), .. }) = self.0.locked().get(parent)
             && !names.contains(&name.to_ascii_lowercase())
         {
             return None;
@@ -42,7 +42,7 @@ impl MissingNames {
     }
 
     fn count_miss(&self, parent: &Path) {
-        let mut directories = self.lock();
+        let mut directories = self.0.locked();
         if directories.len() >= DIRECTORIES_MAX {
             directories.clear();
         }
@@ -55,10 +55,6 @@ impl MissingNames {
         {
             directory.names = list_names(parent, directory.misses * NAMES_PER_MISS);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<PathBuf, Directory>> {
-        self.0.locked()
     }
 }
 

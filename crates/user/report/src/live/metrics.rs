@@ -76,13 +76,8 @@ impl Writer {
     }
 }
 
-/// Renders a project's metrics. If the master is unreachable, only `muster_up` is exported.
-pub fn metrics(live: &LiveProject, format: MetricsFormat) -> String {
-    metrics_with_catalog(Some(live), None, format)
-}
-
 /// Returns the metrics of a project, of a catalog, or of both.
-pub fn metrics_with_catalog(
+pub fn metrics(
     live: Option<&LiveProject>,
     catalog: Option<&CatalogView>,
     format: MetricsFormat,
@@ -322,7 +317,11 @@ mod tests {
                 certificates_left: Some(Span::secs(days * 86_400)),
                 ..StatusReply::default()
             };
-            let text = metrics(&crate::live::tests::project(status), MetricsFormat::OpenMetrics);
+            let text = metrics(
+                Some(&crate::live::tests::project(status)),
+                None,
+                MetricsFormat::OpenMetrics,
+            );
             let line = format!("muster_certificate_warning{{project=\"p\"}} {warning}\n");
             assert!(text.contains(&line), "{text}");
         }

@@ -37,13 +37,19 @@ fn status(workers: u32, name: &str) -> StatusReply {
     status
 }
 
+/// Returns a status with 540 000 open tasks, and `done` successful tasks.
+fn status_with_done(done: u32) -> StatusReply {
+    let mut activity = ActivitySummary::default();
+    activity.phases.queued = 540_000;
+    activity.phases.done = done.into();
+    StatusReply { activity: Some(Box::new(activity)), ..status(1, "a") }
+}
+
 #[test]
 fn the_rate_and_the_expected_end_follow_the_last_minute() {
     let mut project = LiveProject::default();
     for second in 0..100_u32 {
-        let mut status = status(1, "a");
-        status.tasks.accounted = u64::from(second) * 90;
-        project.set_overview_and_status(u64::from(second) * 1_000, status);
+        project.set_overview_and_status(u64::from(second) * 1_000, status_with_done(second * 90));
     }
     assert_eq!(project.rate(), Some(90.0));
     // 540 000 open tasks at 90 tasks per second.
@@ -63,9 +69,7 @@ fn the_rate_and_the_expected_end_follow_the_last_minute() {
 fn no_submit_is_expected_to_end_after_its_project() {
     let mut project = LiveProject::default();
     for second in 0..100_u32 {
-        let mut status = status(1, "a");
-        status.tasks.accounted = u64::from(second) * 90;
-        project.set_overview_and_status(u64::from(second) * 1_000, status);
+        project.set_overview_and_status(u64::from(second) * 1_000, status_with_done(second * 90));
     }
     let submit = |done| SubmitProgress { open: 1_000, done, ..SubmitProgress::default() };
 
@@ -105,14 +109,14 @@ fn overview_of_5000_workers_is_small_and_escapes_names() {
 #[test]
 fn metrics_have_a_type_each_and_escaped_labels() {
     let status = status(1, "a\"b\\c\nd");
-    let text = metrics(&project(status.clone()), MetricsFormat::Prometheus);
+    let text = metrics(Some(&project(status.clone())), None, MetricsFormat::Prometheus);
     assert!(text.contains(r#"muster_slots{project="p",site="a\"b\\c\nd",name="w0"} 8"#), "{text}");
     for line in text.lines().filter(|line| !line.starts_with('#')) {
         let name: String =
             line.chars().take_while(|letter| *letter != '{' && *letter != ' ').collect();
         assert!(text.contains(&format!("# TYPE {name} ")), "{name}");
     }
-    let open_metrics = metrics(&project(status.clone()), MetricsFormat::OpenMetrics);
+    let open_metrics = metrics(Some(&project(status.clone())), None, MetricsFormat::OpenMetrics);
     assert!(
         open_metrics.ends_with("# EOF\n")
             && open_metrics.contains("# TYPE muster_attempts counter")
@@ -124,8 +128,11 @@ fn grafana_dashboard_queries_only_exported_metrics() {
     let dashboard = include_str!("../../../../../examples/monitoring/grafana.json");
     let sites = vec![SiteActivity::default()];
     let activity = Some(Box::new(ActivitySummary { sites, ..ActivitySummary::default() }));
-    let text =
-        metrics(&project(StatusReply { activity, ..status(1, "a") }), MetricsFormat::Prometheus);
+    let text = metrics(
+        Some(&project(StatusReply { activity, ..status(1, "a") })),
+        None,
+        MetricsFormat::Prometheus,
+    );
     let dashboard: serde_json::Value = serde_json::from_str(dashboard).expect("JSON");
     let panels = dashboard["panels"].as_array().expect("the dashboard has a list of panels");
     assert_eq!(panels.len(), 6);

@@ -40,14 +40,14 @@ impl RenamedResult {
 
     /// Returns the actual path as messages show it.
     pub fn shown_path(&self) -> String {
-        show(&self.path)
+        display_path(&self.path)
     }
 }
 
 impl fmt::Display for RenamedResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let task = self.task.0;
-        let path = show(&self.requested_path);
+        let path = display_path(&self.requested_path);
         match self.reason {
             RenameReason::Conflict(TaskId(other)) => {
                 write!(f, "tasks {other} and {task} both returned {path}, with different contents")
@@ -67,6 +67,7 @@ impl fmt::Display for RenamedResult {
     }
 }
 
-fn show(path: &Path) -> String {
+/// Returns a path for a message.
+pub fn display_path(path: &Path) -> String {
     escape_control(&path.strip_prefix("./").unwrap_or(path).to_string_lossy())
 }

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::io::{self, IsTerminal as _, Write as _};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use muster_plan::library::{CheckedOptions, NewTask};
 use muster_proto::outcome::Outcome;
@@ -34,25 +34,25 @@ struct Notes {
 impl QueueNotes {
     /// Sets the calling program's language, which determines whether anything is printed.
     pub fn set_program(&self, language: &str) {
-        self.lock().is_silent = language == "c";
+        self.0.locked().is_silent = language == "c";
     }
 
     /// Returns whether the library must not print.
     pub fn is_silent(&self) -> bool {
-        self.lock().is_silent
+        self.0.locked().is_silent
     }
 
     /// Records a task that is being submitted.
     pub fn add_submitted(&self, number: u64, options: &CheckedOptions, task: &NewTask) {
         if !self.is_silent() && !matches!(options.template().command, Command::Call(_)) {
             let command = task.command.join("\0").chars().take(COMMAND_CHARS_MAX).collect();
-            self.lock().open.insert(number, command);
+            self.0.locked().open.insert(number, command);
         }
     }
 
     /// Records the outcome of task `number`.
     pub fn add(&self, number: u64, outcome: &Outcome) {
-        let notes = &mut *self.lock();
+        let notes = &mut *self.0.locked();
         if let Some(command) = notes.open.remove(&number)
             && !outcome.is_done()
             && !outcome.is_cancelled()
@@ -75,7 +75,7 @@ impl QueueNotes {
     /// failures are printed only when the queue closes. Otherwise an application that runs one task
     /// at a time would print a summary for every failure.
     pub fn summarize(&self, is_closing: bool) {
-        let notes = &mut *self.lock();
+        let notes = &mut *self.0.locked();
         if notes.failure_count > 0 && (is_closing || notes.summary_count < SUMMARIES_MAX) {
             let reports = std::mem::take(&mut notes.failures);
             let count = std::mem::take(&mut notes.failure_count);
@@ -86,10 +86,6 @@ impl QueueNotes {
                 reports.describe().trim_end()
             ));
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Notes> {
-        self.0.locked()
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::places::UnplacedCause;
 use muster_plan::destinations::Destinations;
 use muster_proto::outcome::{
-    CapturedStream, DropReason, Outcome, OutcomeKind, OutputModes, ReturnedFile, RunResult,
+    CapturedStream, DropReason, Outcome, OutputModes, ReturnedFile, RunResult,
 };
 use muster_proto::task::FileRef;
 use muster_proto::{RelPath, TaskId, os_text};
@@ -49,7 +49,9 @@ pub async fn download(
 ) -> Result<Vec<TaskStreams>, ClientError> {
     let mut results: BTreeMap<PathBuf, Vec<ResultFile>> = BTreeMap::new();
     let mut temp_files = Vec::new();
-    for (task, run_result) in outcomes.iter().filter_map(run_result_of) {
+    for (task, run_result) in
+        outcomes.iter().filter_map(|outcome| Some((outcome.task, outcome.run_result()?)))
+    {
         note_lower_limits(places, run_result);
         note_special_files(places, run_result);
         temp_files.extend(temporary_files(task, run_result).into_iter().flatten());
@@ -93,7 +95,8 @@ pub async fn download(
     let mut all_streams = Vec::with_capacity(outcomes.len());
     for outcome in outcomes {
         let mut streams = TaskStreams::default();
-        if let Some((task, run_result)) = run_result_of(outcome) {
+        if let Some(run_result) = outcome.run_result() {
+            let task = outcome.task;
             let [stdout, stderr, archive_file] =
                 temporary_files(task, run_result).map(with_downloaded_path);
             if let Some((archive_file, path)) = archive_file {
@@ -112,13 +115,6 @@ pub async fn download(
 /// Iterates over the output files that a task wrote, except those packed into its archive.
 pub(crate) fn single_files(run_result: &RunResult) -> impl Iterator<Item = &ReturnedFile> {
     run_result.outputs.iter().filter(|output| output.is_written_file())
-}
-
-fn run_result_of(outcome: &Outcome) -> Option<(TaskId, &RunResult)> {
-    match &outcome.kind {
-        OutcomeKind::Ran { ran: run_result, .. } => Some((outcome.task, run_result)),
-        OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => None,
-    }
 }
 
 /// Returns the temporary files for a task's stdout, stderr and output archive, where these exist.

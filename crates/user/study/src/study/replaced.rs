@@ -29,38 +29,40 @@ use crate::records::recorded_run::{EntryReader, RecordedRun};
 use crate::records::run_index::RunIndex;
 use crate::records::run_record::{PlannedTask, RunEntry, RunStart, TaskEntry, run_numbers};
 
-/// Sets the `replacement` of each row.
-pub(super) fn find(study: &mut Study) -> Result<(), CommandError> {
-    let state = dirs::state()?;
-    let open_or_unsuccessful = study.rows.iter().filter(|row| !has_succeeded(row));
-    let oldest_run = open_or_unsuccessful.map(|row| row.last().order.newest_run).min();
-    let own_runs = BTreeSet::from_iter(study.runs.iter().map(|run| run.number));
-    let is_later_elsewhere =
-        |run: &u64| oldest_run.is_some_and(|oldest| *run > oldest) && !own_runs.contains(run);
-    let has_runs_elsewhere =
-        oldest_run.is_some() && run_numbers(&state).iter().any(is_later_elsewhere);
-    if study.runs.len() < 2 && !has_runs_elsewhere {
-        return Ok(());
-    }
-    let mut search = Search::read(study)?;
-    if has_runs_elsewhere {
-        search.read_other_directories(&RunIndex::open(&state), &is_later_elsewhere)?;
-    }
-    let replacements = Vec::from_iter((0..study.rows.len()).map(|row| search.replacement(row)));
-    for (index, replacement) in replacements.into_iter().enumerate() {
-        study.rows[index].replacement = replacement;
-    }
-    for index in 0..study.rows.len() {
-        let mut row = index;
-        while let Replacement::By(later) = study.rows[row].replacement
-            && study.rows[row].is_in_project
-            && !study.rows[later].is_in_project
-        {
-            study.rows[later].is_in_project = true;
-            row = later;
+impl Study {
+    /// Finds the rows that later rows have replaced. Until then, no row counts as replaced.
+    pub fn find_replaced(&mut self) -> Result<(), CommandError> {
+        let state = dirs::state()?;
+        let open_or_unsuccessful = self.rows.iter().filter(|row| !has_succeeded(row));
+        let oldest_run = open_or_unsuccessful.map(|row| row.last().order.newest_run).min();
+        let own_runs = BTreeSet::from_iter(self.runs.iter().map(|run| run.number));
+        let is_later_elsewhere =
+            |run: &u64| oldest_run.is_some_and(|oldest| *run > oldest) && !own_runs.contains(run);
+        let has_runs_elsewhere =
+            oldest_run.is_some() && run_numbers(&state).iter().any(is_later_elsewhere);
+        if self.runs.len() < 2 && !has_runs_elsewhere {
+            return Ok(());
         }
+        let mut search = Search::read(self)?;
+        if has_runs_elsewhere {
+            search.read_other_directories(&RunIndex::open(&state), &is_later_elsewhere)?;
+        }
+        let replacements = Vec::from_iter((0..self.rows.len()).map(|row| search.replacement(row)));
+        for (index, replacement) in replacements.into_iter().enumerate() {
+            self.rows[index].replacement = replacement;
+        }
+        for index in 0..self.rows.len() {
+            let mut row = index;
+            while let Replacement::By(later) = self.rows[row].replacement
+                && self.rows[row].is_in_project
+                && !self.rows[later].is_in_project
+            {
+                self.rows[later].is_in_project = true;
+                row = later;
+            }
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 /// Returns the files that a successful try has left in the user's directories.

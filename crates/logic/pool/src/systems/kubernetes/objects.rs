@@ -19,7 +19,7 @@ pub(super) enum Purpose {
 }
 
 /// Returns a pod without images and commands that fits the restricted security profile.
-pub(super) fn default_pod() -> Value {
+pub fn default_pod() -> Value {
     let container = |name: &str| {
         let security =
             json!({ "allowPrivilegeEscalation": false, "capabilities": { "drop": ["ALL"] } });
@@ -51,7 +51,7 @@ pub(super) fn default_pod() -> Value {
     })
 }
 
-pub(super) fn check_pod(pod: &Value) -> Result<(), String> {
+pub fn check_pod(pod: &Value) -> Result<(), String> {
     let containers = pod["spec"]["containers"].as_array().map_or(&[][..], Vec::as_slice);
     let (true, [worker]) = (pod["kind"] == "Pod", containers) else {
         return Err(format!("it must describe a Pod whose only container is `{WORKER_CONTAINER}`"));

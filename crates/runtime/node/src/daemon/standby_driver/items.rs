@@ -7,6 +7,7 @@
 use std::io::{self, Read, Write};
 
 use muster_proto::Digest;
+use muster_proto::tagged;
 use muster_proto::wire::copies::{self, CopyItem, MESSAGE_BYTES_MAX};
 use muster_store::journal::RECORD_BYTES_MAX;
 
@@ -65,7 +66,7 @@ impl<R: Read> ItemReader<R> {
     /// Returns the next item with its payload.
     pub fn next(&mut self) -> io::Result<(CopyItem, Vec<u8>)> {
         let bytes = self.read_framed(MESSAGE_BYTES_MAX)?;
-        let item = copies::decode(&bytes).ok_or_else(|| malformed("an item is malformed"))?;
+        let item = tagged::read(&bytes).ok().ok_or_else(|| malformed("an item is malformed"))?;
         let payload = self.read_framed(RECORD_BYTES_MAX as usize)?;
         match (&item, &mut self.hasher) {
             (CopyItem::End(checksum), Some(hasher))

@@ -7,7 +7,7 @@
 //! It is enough to check the highest number that the client has used. Numbers are issued in order,
 //! so a backup that contains task 5 also contains tasks 1 to 4.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use muster_proto::limits::TASK_NUMBER_MAX;
 use muster_proto::numbering::{Numbering, TaskIdentity};
@@ -33,7 +33,7 @@ impl IdentityCheck {
     /// Records the task numbers that a request refers to. Open-ended ranges are ignored.
     pub fn record_used_tasks(&self, ranges: &[TaskRange]) {
         let range_ends = ranges.iter().map(|(_, last)| *last);
-        let mut state = self.lock();
+        let mut state = self.0.locked();
         state.highest_used = range_ends
             .filter(|last| last.0 < TASK_NUMBER_MAX)
             .fold(state.highest_used, TaskId::max);
@@ -41,7 +41,7 @@ impl IdentityCheck {
 
     /// Records a task number that the master has reported in a submit reply or an outcome.
     pub fn record_issued_task(&self, task: TaskId) {
-        let mut state = self.lock();
+        let mut state = self.0.locked();
         state.highest_used = state.highest_used.max(task);
         if let Some(numbering) = &mut state.numbering {
             numbering.issue_up_to(task, Epoch(0));
@@ -50,31 +50,27 @@ impl IdentityCheck {
 
     /// Returns whether a new connection must pass the check before requests are sent.
     pub fn is_needed(&self) -> bool {
-        self.lock().highest_used > TaskId(0)
+        self.0.locked().highest_used > TaskId(0)
     }
 
     /// Calls `read` with the master's last known numbering, if there is one.
     pub fn with_numbering<T>(&self, read: impl FnOnce(&Numbering) -> T) -> Option<T> {
-        self.lock().numbering.as_ref().map(read)
+        self.0.locked().numbering.as_ref().map(read)
     }
 
     /// Adopts the numbering that a master has sent. Fails if the numbering lacks a task that the
     /// client relies on.
     pub fn accept(&self, new: &Numbering) -> Result<(), ClientError> {
-        self.lock().replace(new.clone())
+        self.0.locked().replace(new.clone())
     }
 
     /// Records the task count in a later status of a master without incarnations, and returns that
     /// master's numbering.
     pub fn note_status(&self, status: &StatusReply) -> Numbering {
-        if let Some(numbering) = &mut self.lock().numbering {
+        if let Some(numbering) = &mut self.0.locked().numbering {
             numbering.issue_up_to(TaskId(status.tasks.submitted), Epoch(0));
         }
         Numbering::consecutive(status.master, status.tasks.submitted)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, CheckState> {
-        self.0.locked()
     }
 }
 

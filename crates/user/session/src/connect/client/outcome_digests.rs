@@ -2,7 +2,7 @@
 //! backup may run a task again, and send a second outcome with different outputs.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use muster_proto::TaskId;
 use muster_proto::outcome::{Outcome, OutcomeKind};
@@ -37,7 +37,7 @@ impl OutcomeDigests {
             return;
         }
         let digest = short_digest(&outputs);
-        let mut digests = self.lock();
+        let mut digests = self.0.locked();
         if digests.by_task.insert(outcome.task, digest).is_some_and(|previous| previous != digest) {
             digests.changed.insert(outcome.task);
             digests.diverged.insert(outcome.task);
@@ -49,20 +49,16 @@ impl OutcomeDigests {
 
     /// Removes and returns the tasks that were redelivered with different outputs.
     pub fn take_changed(&self) -> TaskSet {
-        std::mem::take(&mut self.lock().changed)
+        std::mem::take(&mut self.0.locked().changed)
     }
 
     /// Returns the first of `producers` (the tasks that wrote `task`'s inputs) that has diverged.
     /// If there is one, also marks `task` as diverged.
     pub fn find_diverged(&self, task: TaskId, producers: &[TaskId]) -> Option<TaskId> {
-        let mut digests = self.lock();
+        let mut digests = self.0.locked();
         let producer = *producers.iter().find(|producer| digests.diverged.contains(**producer))?;
         digests.diverged.insert(task);
         Some(producer)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Digests> {
-        self.0.locked()
     }
 }
 
@@ -76,7 +72,7 @@ mod tests {
     #[test]
     fn divergence_propagates_to_indirect_readers() {
         let digests = OutcomeDigests::default();
-        digests.lock().diverged.insert(TaskId(1));
+        digests.0.locked().diverged.insert(TaskId(1));
         // Task 3 reads from the unaffected task 2. Task 4 reads from the diverged task 1, and
         // task 5 reads from task 4.
         for (task, producer, expected) in [(3, 2, None), (4, 1, Some(1)), (5, 4, Some(4))] {
