@@ -29,7 +29,8 @@ fn status_names_each_peer_that_a_master_foreman_or_catalog_has_refused() {
     let line = format!("master --project p --catalog {}", catalog.address());
     let mut master = Daemon::listening(&fixture, "master", line);
     let mut foreman = Daemon::foreman(&fixture, "campus", &[master.address()]);
-    let (at_catalog, at_master) = (catalog.address(), master.address());
+    let at_catalog = catalog.address();
+    let at_master = master.address();
     let at_foreman = foreman.address();
     let peers = [
         (&catalog, &at_catalog, LinkKind::Control, Role::Foreman, "site", OLDER),
@@ -158,8 +159,8 @@ fn knock(address: &str, kind: LinkKind, credentials: &Credentials, version: u16)
     let address = address.parse().expect("an address");
     let attempt = async {
         let link = dial(address, credentials, kind, &Role::ALL).await.expect("a handshake");
-        let streams = link.open().await.expect("a stream");
-        greet(&link, streams, version).await
+        let (send_stream, recv_stream) = link.open().await.expect("a stream");
+        greet(&link, send_stream, recv_stream, version).await
     };
     let reason = runtime().block_on(async { timeout(SOON, attempt).await });
     assert_eq!(reason, Ok(Some(CloseReason::Closed(CloseCode::Version))));
@@ -180,8 +181,8 @@ fn serve(credentials: Credentials, version: u16) -> (SocketAddr, mpsc::Receiver<
             while let Some(link) = listener.accept().await {
                 let sender = sender.clone();
                 links.spawn("other release", async move {
-                    if let Ok(streams) = link.accept().await
-                        && greet(&link, streams, version).await.is_some()
+                    if let Ok((send_stream, recv_stream)) = link.accept().await
+                        && greet(&link, send_stream, recv_stream, version).await.is_some()
                     {
                         sender.send(()).ok();
                     }
@@ -195,7 +196,8 @@ fn serve(credentials: Credentials, version: u16) -> (SocketAddr, mpsc::Receiver<
 /// Sends a `Hello` of `version`. Returns how the link has ended, if the peer sent its own `Hello`.
 async fn greet(
     link: &Link,
-    (mut send_stream, recv_stream): (quinn::SendStream, quinn::RecvStream),
+    mut send_stream: quinn::SendStream,
+    recv_stream: quinn::RecvStream,
     version: u16,
 ) -> Option<CloseReason> {
     let mut bytes = Vec::new();
