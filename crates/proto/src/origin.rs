@@ -37,7 +37,7 @@ impl SourceUrl {
 
 impl<'de> Deserialize<'de> for SourceUrl {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = <&str>::deserialize(deserializer)?;
+        let text = &*crate::os_text::deserialize(deserializer)?;
         SourceUrl::new(text).ok_or_else(|| serde::de::Error::custom("not a URL that is passed on"))
     }
 }

@@ -13,6 +13,8 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 
+use serde::{Deserialize as _, Deserializer};
+
 use crate::task::SLOT_MARK;
 use crate::text::escape::escape_control;
 
@@ -71,6 +73,17 @@ pub fn text_of(text: impl AsRef<OsStr>) -> String {
 /// Reverses [`text_of`].
 pub fn local_path(text: impl AsRef<str>) -> PathBuf {
     OsString::from_vec(decode(text.as_ref()).into_owned()).into()
+}
+
+/// Deserializes text. It is borrowed from a binary format. JSON cannot lend text that has escapes.
+pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Cow<'de, str>, D::Error> {
+    if deserializer.is_human_readable() {
+        String::deserialize(deserializer).map(Cow::Owned)
+    } else {
+        <&str>::deserialize(deserializer).map(Cow::Borrowed)
+    }
 }
 
 /// Returns `text` for a terminal: like [`display`], but with control characters escaped.

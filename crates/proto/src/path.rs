@@ -146,7 +146,7 @@ impl AsRef<std::path::Path> for RelPath {
 
 impl<'de> Deserialize<'de> for RelPath {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = <&str>::deserialize(deserializer)?;
+        let text = &*crate::os_text::deserialize(deserializer)?;
         RelPath::new(text).map_err(serde::de::Error::custom)
     }
 }
@@ -202,6 +202,14 @@ mod tests {
             assert!(RelPath::new(hostile).is_err(), "{hostile:?}");
         }
         assert!(RelPath::of_bytes(b"..").is_err() && RelPath::of_bytes(b"a/../b").is_err());
+    }
+
+    #[test]
+    fn names_are_read_from_json_text_and_values() {
+        let path = RelPath::new("a \"b\"/c").expect("a name");
+        let text = serde_json::to_string(&path).expect("JSON");
+        assert_eq!(serde_json::from_str::<RelPath>(&text).ok().as_ref(), Some(&path));
+        assert_eq!(serde_json::from_value::<RelPath>(path.as_str().into()).ok(), Some(path));
     }
 
     #[test]

@@ -74,7 +74,7 @@ impl Argv {
 
 impl<'de> Deserialize<'de> for Argv {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = <&str>::deserialize(deserializer)?;
+        let text = &*crate::os_text::deserialize(deserializer)?;
         if text.len() > WORDS_BYTES_MAX {
             return Err(serde::de::Error::custom(InvalidArgv::Long));
         }
