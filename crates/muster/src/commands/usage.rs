@@ -110,13 +110,19 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
         "paid GPU hours",
     ]
     .map(str::to_owned);
-    let mut table = Table::new("Use of the sites", names.chain(numbers));
+    // Omit the columns for GPUs and paid hours if they are all zero.
+    let has_extras =
+        totals.values().any(|sum| sum.used.gpu_time > Span::ZERO || sum.paid != Usage::default());
+    let column_count = if has_extras { numbers.len() } else { 4 };
+    let mut table =
+        Table::new("Use of the sites", names.chain(numbers.into_iter().take(column_count)));
     let mut rows = Vec::from_iter(totals);
     rows.sort_by_key(|(_, row)| std::cmp::Reverse(row.used.core_time));
     for (key, RowTotals { used, paid }) in rows {
         let hours = [used.core_time, used.cpu_time, used.gpu_time, paid.core_time, paid.gpu_time]
             .map(|time| number(time.as_secs_f64() / 3_600.0));
-        let numbers = [count(used.tasks), count(used.failed)].into_iter().chain(hours);
+        let numbers =
+            [count(used.tasks), count(used.failed)].into_iter().chain(hours).take(column_count);
         table.push(key.iter().map(|text| escape_control(text)).chain(numbers));
     }
     print(&if args.csv { table.csv() } else { table.plain() })
