@@ -142,6 +142,16 @@ class Federation:
         before = self.daemons()
         assert "upgraded" not in self.lab.must("muster up lab")
         assert self.daemons() == before
+        self.check_standby_as_primary()
+
+    def check_standby_as_primary(self) -> None:
+        """Hands the project over. Tasks are still not confined, and a workflow finds the new primary."""
+        (self.board / "reference").write_text("readable\n")
+        self.lab.must("muster master hand-over --project lab")
+        for site in ("lab", "c", "d"):
+            assert self.lab.must(f"muster run --on lab --feature {site} cat {self.board}/reference") == "readable\n", site
+        self.lab.must("mkdir flow; cd flow; printf 'made:\\n\\techo yes > made\\n' > Makeflow; muster makeflow --on lab")
+        assert (self.lab.home / "flow/made").read_text() == "yes\n"
 
     def upgrade(self) -> None:
         """The upgrade is refused twice, is interrupted, leaves two sites behind, and then takes them along."""

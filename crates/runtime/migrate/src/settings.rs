@@ -39,6 +39,12 @@ pub fn convert_options(words: &mut [String]) {
     }
 }
 
+/// Makes the definition of a service with converted state unreadable for the releases up to 0.7.
+/// They check no format number, so their `muster up` would restart the service with their own code.
+pub fn close_service(definition: &mut Value) {
+    rename(definition, "words", "arguments");
+}
+
 /// Renames the fields of a pool's state that release 0.2 wrote.
 pub fn convert_pool_state(state: &mut Value) {
     rename(state, "ended_hours", "ended_time");

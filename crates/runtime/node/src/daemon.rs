@@ -55,6 +55,7 @@ pub use muster_foreman::{SiteRules, SiteState};
 pub use muster_transfer::host_share::ShareDir;
 pub use read_journal::{is_mirror, is_paired};
 pub use standby_driver::backup;
+pub use standby_driver::settings::load as load_project_settings;
 pub use store_dir::{OWNER_LINK, STORE_DIR, STORES_DIR, clean_stopped_foreman};
 pub use task_log::{read_task_log, task_log_files};
 pub use worker::{

@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 
 use muster_proto::diagnostic::CommandError;
 use muster_session::connect::site_keys;
+use muster_session::user_credentials;
 
 use self::build::Build;
 use self::phase::{Phase, outdated_services};
@@ -120,7 +121,8 @@ fn log_in(site: &str, record: &SiteRecord) -> Result<(Session, Vec<String>), Com
         None => Ssh::plain(host),
     };
     let mut session = Session::open(&ssh, site, Prompts::if_possible())?;
-    let projects = session.send_request(&Request::PrepareUpgrade)?;
+    let federation = user_credentials(None)?.federation().to_owned();
+    let projects = session.send_request(&Request::PrepareUpgrade { federation })?;
     Ok((session, projects))
 }
 

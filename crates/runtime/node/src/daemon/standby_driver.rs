@@ -29,7 +29,7 @@ pub(super) mod primary;
 mod primary_record;
 mod requests;
 mod sender;
-mod settings;
+pub(super) mod settings;
 pub(super) mod standby;
 mod state_writer;
 

@@ -125,6 +125,8 @@ fn serve(args: &AgentArgs, site: &Site) -> Result<(), FileError> {
     }
     let mut responders = Vec::new();
     let mut suspension = None;
+    // The federation whose owner upgrades the site.
+    let mut upgrading = None;
     while let Some(request) = protocol::receive(&mut io::stdin().lock()) {
         // Close the test ports that `check` opened, so that the daemons can bind them.
         responders.drain(..).for_each(Responder::stop);
@@ -151,8 +153,12 @@ fn serve(args: &AgentArgs, site: &Site) -> Result<(), FileError> {
                     .and_then(|joined| Ok([joined, set_up(site, &wanted)?].concat())),
             ),
             Request::ListStandbys => send_result(removal::list_standbys(site)),
-            Request::PrepareUpgrade => send_result(prepare_upgrade()),
-            Request::Upgrade(Phase::Install) => send_result(continue_as_installed()),
+            Request::PrepareUpgrade { federation } => {
+                send_result(prepare_upgrade(site, upgrading.insert(federation)))
+            }
+            Request::Upgrade(Phase::Install) => {
+                send_result(install_upgrade(site, upgrading.as_deref()))
+            }
             Request::Upgrade(phase) => send_result(phase.run()),
             Request::Drain => send_result(removal::drain(site)),
             Request::RemoveServices => send_result(removal::remove_services(site)),
@@ -162,17 +168,25 @@ fn serve(args: &AgentArgs, site: &Site) -> Result<(), FileError> {
     Ok(())
 }
 
-/// Fails if an outdated service belongs to another login node. Returns the site's projects.
-fn prepare_upgrade() -> Result<Vec<String>, CommandError> {
+/// Fails if the site belongs to another federation, or an outdated service belongs to another login
+/// node. Returns the site's projects.
+fn prepare_upgrade(site: &Site, federation: &str) -> Result<Vec<String>, CommandError> {
+    keys::check_federation(site, federation)?;
     for service in outdated_on_any_host()? {
         services::find_here(service.name())?;
     }
     services::projects()
 }
 
-/// If this process runs an uploaded executable, installs it, and continues the session in the
-/// installed executable. The services that the agent starts then have a lasting path.
-fn continue_as_installed() -> Result<(), CommandError> {
+/// Makes the site trust the owner of `federation`. If this process runs an uploaded executable,
+/// installs it, and continues the session in the installed executable. The services that the agent
+/// starts then have a lasting path.
+fn install_upgrade(site: &Site, federation: Option<&str>) -> Result<(), CommandError> {
+    if let Some(federation) = federation
+        && joined::host(None).is_some()
+    {
+        keys::trust_owner(site, federation)?;
+    }
     let Some(program) = install::keep_upload().map_err(DaemonError::System)? else {
         return Ok(());
     };

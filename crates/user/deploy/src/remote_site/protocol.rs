@@ -36,7 +36,7 @@ pub enum Request {
     Repair(CurrentAddresses),
     /// Checks that the agent can stop the site's outdated services. Returns `Vec<String>`, the
     /// projects that have a master at the site.
-    PrepareUpgrade,
+    PrepareUpgrade { federation: String },
     /// Carries out one phase of an upgrade. Returns `()`.
     Upgrade(Phase),
 }

@@ -30,6 +30,7 @@ pub struct ServiceDefinition {
     name: String,
     /// The `muster` executable, which gets `words` as its arguments.
     program: PathBuf,
+    #[serde(alias = "arguments")]
     words: Vec<String>,
     /// The service's working directory.
     directory: PathBuf,
@@ -184,7 +185,13 @@ impl ServiceDefinition {
 
     /// Writes the definition file.
     pub fn save(&self) -> Result<(), FileError> {
-        private_file::write(&self.place.join(FILE), self)
+        let path = self.place.join(FILE);
+        let mut stored =
+            serde_json::to_value(self).map_err(|error| FileError::new(&path, error.into()))?;
+        if self.build.is_some() {
+            muster_migrate::settings::close_service(&mut stored);
+        }
+        private_file::write(&path, &stored)
     }
 
     /// Removes the definition file, so that the service can no longer start.
@@ -290,10 +297,11 @@ impl ServiceDefinition {
             return false;
         };
         let cmdline = String::from_utf8_lossy(&cmdline);
+        // The process may have been started with the stored arguments before their conversion.
+        let mut words = Vec::from_iter(cmdline.split_terminator('\0').skip(1).map(str::to_owned));
+        muster_migrate::settings::convert_command(&mut words);
         // The command line is empty during exit, and is `muster service start` during startup.
-        cmdline.is_empty()
-            || cmdline.ends_with(&format!("\0{}\0", self.words.join("\0")))
-            || cmdline.contains("\0service\0")
+        cmdline.is_empty() || words.ends_with(&self.words) || cmdline.contains("\0service\0")
     }
 
     /// Replaces this process with the service, or exits if the service is already running. Returns

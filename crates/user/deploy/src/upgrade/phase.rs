@@ -1,8 +1,12 @@
 //! The phases of an upgrade, as one host carries them out.
 
-use muster_node::daemon::is_mirror;
+use muster_node::daemon::{is_mirror, load_project_settings};
 use muster_node::pools::{PoolDir, end_jobs, pools_of};
 use muster_proto::diagnostic::CommandError;
+use muster_proto::served_people::OWNER;
+use muster_session::FileError;
+use muster_study::dirs;
+use muster_transport::identity::Authority;
 use serde::{Deserialize, Serialize};
 
 use super::build::Build;
@@ -17,7 +21,8 @@ pub enum Phase {
     Stop(Tier),
     /// Ends the pools' jobs. Their workers hand their checkpoints to the foremen, which still run.
     EndJobs,
-    /// A site's agent moves the uploaded executable into place.
+    /// A site's agent moves the uploaded executable into place. Each host records whom its workers
+    /// trust, before any task can run.
     Install,
     /// Starts daemons, which migrate their state.
     Start(Tier),
@@ -28,6 +33,8 @@ pub enum Phase {
 pub enum Tier {
     /// Masters that follow another master at present, whichever option they were started with.
     Standbys,
+    /// Workers that are services of their own, and belong to no pool.
+    Workers,
     /// Foremen and web servers.
     Foremen,
     Masters,
@@ -36,9 +43,10 @@ pub enum Tier {
 
 impl Phase {
     /// The order of the phases. No standby runs without its primary, because it would take over.
-    pub const ALL: [Phase; 10] = [
+    pub const ALL: [Phase; 12] = [
         Phase::Stop(Tier::Standbys),
         Phase::EndJobs,
+        Phase::Stop(Tier::Workers),
         Phase::Stop(Tier::Foremen),
         Phase::Stop(Tier::Masters),
         Phase::Stop(Tier::Replicas),
@@ -47,6 +55,7 @@ impl Phase {
         Phase::Start(Tier::Masters),
         Phase::Start(Tier::Standbys),
         Phase::Start(Tier::Foremen),
+        Phase::Start(Tier::Workers),
     ];
 
     pub fn is_start(self) -> bool {
@@ -56,8 +65,10 @@ impl Phase {
     /// Carries out the phase on this host.
     pub(crate) fn run(self) -> Result<(), CommandError> {
         let mut outdated = outdated_services()?;
-        let (Phase::Stop(tier) | Phase::Start(tier)) = self else {
-            return if self == Phase::EndJobs { empty_pools(&outdated) } else { Ok(()) };
+        let tier = match self {
+            Phase::EndJobs => return empty_pools(&outdated),
+            Phase::Install => return publish_standbys(&outdated),
+            Phase::Stop(tier) | Phase::Start(tier) => tier,
         };
         outdated.retain(|service| Tier::of(service) == Some(tier));
         if self.is_start() {
@@ -80,6 +91,7 @@ impl Tier {
             }
             "master" => Some(Tier::Masters),
             "foreman" | "web" => Some(Tier::Foremen),
+            "worker" => Some(Tier::Workers),
             "catalog" => Some(Tier::Replicas),
             _ => None,
         }
@@ -110,6 +122,21 @@ fn start(service: &ServiceDefinition) -> Result<(), CommandError> {
     services::ensure_running(Manager::find_persistent(), &upgraded)?;
     upgraded.build = Some(Build::current()?.clone());
     Ok(upgraded.save()?)
+}
+
+/// Publishes the standbys that the masters among `services` allow, if this host has the federation's
+/// key. Workers would otherwise confine the tasks of a standby that has taken over.
+fn publish_standbys(services: &[ServiceDefinition]) -> Result<(), CommandError> {
+    let Some(authority) = Authority::open(&dirs::keys()?)? else { return Ok(()) };
+    for master in services.iter().filter(|service| service.words()[0] == "master") {
+        let dir = master.state_dir()?;
+        let settings =
+            load_project_settings(&dir, OWNER).map_err(|source| FileError::new(&dir, source))?;
+        for key in settings.standby_hosts {
+            authority.set_standby(key, master.option("--project").unwrap_or_default(), true)?;
+        }
+    }
+    Ok(())
 }
 
 /// Pauses the pools of the foremen among `services`, and ends their jobs.

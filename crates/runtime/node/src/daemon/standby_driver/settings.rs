@@ -14,7 +14,7 @@ use muster_proto::wire::copies::ProjectSettings;
 use crate::daemon::state;
 
 /// Reads the standby hosts and deputies from a state directory. The caller supplies the owner.
-pub(super) fn load(dir: &Path, owner: &str) -> io::Result<ProjectSettings> {
+pub fn load(dir: &Path, owner: &str) -> io::Result<ProjectSettings> {
     Ok(ProjectSettings {
         owner: owner.to_owned(),
         standby_hosts: read_keys(&dir.join(HOSTS_FILE))?,
