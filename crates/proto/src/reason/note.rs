@@ -217,6 +217,10 @@ impl Sentence<Note> {
     /// Returns the site that this note comes from or is about.
     pub fn site(&self) -> Option<&str> {
         let note = self.typed()?;
+        // A refused worker or replica says nothing about the site that has refused it.
+        if matches!(note.kind, NoteKind::ReleaseMismatch(_)) {
+            return note.kind.site();
+        }
         note.kind.site().or_else(|| {
             let peer = note.origin.as_ref().or(note.kind.peer())?;
             Some(&peer.site)

@@ -80,6 +80,28 @@ fn no_submit_is_expected_to_end_after_its_project() {
 }
 
 #[test]
+fn only_a_refused_foreman_marks_a_site_as_mismatched() {
+    let peer = |role, site: &str| Peer { role, site: site.to_owned(), name: "x".to_owned() };
+    let site_of = |refused| {
+        let mismatch = muster_proto::reason::ReleaseMismatch {
+            peer: refused,
+            address: "192.0.2.1".to_owned(),
+            release: "a".to_owned(),
+            wire_version: 1,
+            own_peer: peer(Role::Foreman, "near"),
+            own_release: "b".to_owned(),
+            own_wire_version: 2,
+        };
+        let kind = NoteKind::ReleaseMismatch(mismatch);
+        let note = Sentence::from(Note { origin: Some(peer(Role::Foreman, "near")), kind });
+        note.site().map(str::to_owned)
+    };
+    assert_eq!(site_of(peer(Role::Foreman, "far")).as_deref(), Some("far"));
+    assert_eq!(site_of(peer(Role::Worker, "near")), None);
+    assert_eq!(site_of(peer(Role::Catalog, "far")), None);
+}
+
+#[test]
 fn cancelled_tasks_do_not_count_towards_the_rate() {
     let mut project = LiveProject::default();
     for second in 0..5 {
