@@ -258,13 +258,17 @@ fn is_unused(address: SocketAddr) -> bool {
 /// Fails if the catalog does not answer within `timeout`, or a system call fails.
 pub fn find_project(
     project: &str,
-    catalog: Vec<String>,
+    mut catalog: Vec<String>,
     keys: PathBuf,
     timeout: Duration,
 ) -> Result<Option<SocketAddr>, CommandError> {
     let host = joined::host(Some(&keys));
     if catalog.is_empty() && host.is_none() {
-        return find_on_this_host(project);
+        if let Some(found) = find_on_this_host(project)? {
+            return Ok(Some(found));
+        }
+        // Only this host's own catalog knows of a standby that has taken over.
+        catalog = joined::catalog(Some(&keys)).unwrap_or_default();
     }
     let credentials = || user_credentials(Some(keys.clone())).map(Arc::new);
     if !catalog.is_empty()
