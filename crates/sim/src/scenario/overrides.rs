@@ -147,7 +147,10 @@ impl<'d> OverrideSet<'d> {
     /// Sets or removes `key` if an override matches its dotted `path` or the short form `bare`. If
     /// several overrides match, the last wins.
     fn set(&mut self, table: &mut DeTable<'d>, key: &str, path: &str, bare: Option<&str>) {
-        self.settable.insert(path.to_owned());
+        // A table without a name is reached only by bare keys.
+        if !path.contains("..") {
+            self.settable.insert(path.to_owned());
+        }
         self.settable.extend(bare.map(str::to_owned));
         for (index, (candidate, text)) in self.all.iter().enumerate() {
             let candidate = candidate.trim();
