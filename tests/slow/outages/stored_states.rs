@@ -7,7 +7,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use muster_testkit::skips::require_program;
+use muster_testkit::require_program;
 use serde_json::Value;
 
 use crate::daemon::Daemon;

@@ -335,7 +335,7 @@ impl RunArgs {
         spec.result_paths =
             Vec::from_iter([&self.output_dir].into_iter().chain(&self.results).cloned());
         spec.own_files.extend(self.joblog.iter().chain(&self.report).cloned());
-        spec.own_files.extend(self.results.iter().map(|dir| local_path(dir)));
+        spec.own_files.extend(self.results.iter().map(local_path));
         self.planning.override_options(&mut spec);
         Ok(spec)
     }

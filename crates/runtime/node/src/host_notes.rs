@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use muster_host::runtime::housekeeping;
 use muster_host::runtime::stalls::Disk;
@@ -23,16 +23,16 @@ struct HostNotes {
 
 /// Registers `find` as the function that reports broken tunnels. The master polls it.
 pub fn watch_tunnels(find: fn() -> Vec<NoteKind>) {
-    lock_notes().find_tunnel_notes = Some(find);
+    NOTES.locked().find_tunnel_notes = Some(find);
 }
 
 /// Returns a future that polls the tunnels until dropped, or `None` if `watch_tunnels` was never
 /// called.
 pub(crate) fn poll_tunnels(state_dir: &Path) -> Option<impl Future<Output = ()> + use<>> {
-    let find = lock_notes().find_tunnel_notes?;
+    let find = NOTES.locked().find_tunnel_notes?;
     Some(housekeeping::repeat(Disk::of(state_dir), move || {
         let notes = find();
-        lock_notes().tunnel_notes = notes;
+        NOTES.locked().tunnel_notes = notes;
         TUNNEL_INTERVAL
     }))
 }
@@ -40,15 +40,15 @@ pub(crate) fn poll_tunnels(state_dir: &Path) -> Option<impl Future<Output = ()> 
 /// Records whether the last registration of `name` failed because the catalog has no quorum.
 pub(crate) fn set_quorum_lost(name: &str, is_lost: bool) {
     if is_lost {
-        lock_notes().without_quorum.insert(name.to_owned());
+        NOTES.locked().without_quorum.insert(name.to_owned());
     } else {
-        lock_notes().without_quorum.remove(name);
+        NOTES.locked().without_quorum.remove(name);
     }
 }
 
 /// Returns the current notes for `project`'s master.
 pub(crate) fn for_project(project: &str) -> Vec<NoteKind> {
-    let notes = lock_notes();
+    let notes = NOTES.locked();
     let quorum = notes.without_quorum.contains(project).then_some(NoteKind::QuorumLost);
     quorum.into_iter().chain(notes.tunnel_notes.iter().cloned()).collect()
 }
@@ -66,14 +66,11 @@ pub(crate) fn refusal_notes(credentials: &Credentials) -> Vec<NoteKind> {
         .collect()
 }
 
-fn lock_notes() -> MutexGuard<'static, HostNotes> {
-    static NOTES: Mutex<HostNotes> = Mutex::new(HostNotes {
-        without_quorum: BTreeSet::new(),
-        find_tunnel_notes: None,
-        tunnel_notes: Vec::new(),
-    });
-    NOTES.locked()
-}
+static NOTES: Mutex<HostNotes> = Mutex::new(HostNotes {
+    without_quorum: BTreeSet::new(),
+    find_tunnel_notes: None,
+    tunnel_notes: Vec::new(),
+});
 
 const TUNNEL_INTERVAL: Span = Span::secs(4);
 /// The maximum number of refused peers that a status names.

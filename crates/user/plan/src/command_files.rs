@@ -243,7 +243,7 @@ impl Search<'_, '_> {
             |path: &str| format!("{base}{}", path.strip_prefix(&original_base).unwrap_or(path));
         let mut paths = self.finder.listings.matches(original);
         paths.retain(|path| !(self.declarations.outputs)().is_result_of(pattern, &name_of(path)));
-        if local_entries::is_within_limit(paths.iter().map(|path| local_path(path))) {
+        if local_entries::is_within_limit(paths.iter().map(local_path)) {
             for path in paths.iter().filter(|path| self.finder.entries.contains(path)) {
                 self.push(path, &name_of(path));
             }

@@ -442,8 +442,8 @@ impl Ensemble {
             for (position, row) in (0..CHECKED_OUTPUT_DIRS_MAX)
                 .map_while(|position| Some((position, self.sandbox_row(position)?)))
             {
-                let path = local_path(&self.fill(output_dir, position))
-                    .join(local_path(&output.name.fill(&row)));
+                let path = local_path(self.fill(output_dir, position))
+                    .join(local_path(output.name.fill(&row)));
                 if let Some(dir) = path.parent()
                     && seen.insert(dir.to_owned())
                 {

@@ -139,8 +139,7 @@ impl RetryCommand for RecordedCommands<'_> {
 
 pub(super) fn parse_arguments<T: clap::Args>(arguments: &[String]) -> Result<T, FileError> {
     let command = T::augment_args(clap::Command::new("submit").no_binary_name(true));
-    let matches =
-        command.try_get_matches_from(arguments.iter().map(|argument| local_path(argument)));
+    let matches = command.try_get_matches_from(arguments.iter().map(local_path));
     let args = matches.and_then(|matches| T::from_arg_matches(&matches));
     args.map_err(|error| FileError::new("the arguments of the submit", io::Error::other(error)))
 }

@@ -39,7 +39,7 @@ impl ResultFiles {
         streams: &TaskStreams,
         durability: Durability,
     ) -> Result<(), FileError> {
-        let base_path = local_path(&ensemble.fill(&self.path_template, row));
+        let base_path = local_path(ensemble.fill(&self.path_template, row));
         let [stdout, stderr, seq] = if self.path_template.has_placeholders() {
             ["", ".err", ".seq"].map(|suffix| {
                 let mut path = base_path.clone().into_os_string();
@@ -51,7 +51,7 @@ impl ResultFiles {
             let parts = arguments.iter().flat_map(|(name, value)| [name, value]);
             let number = ensemble.number_of(row);
             let dir = parts
-                .fold(base_path, |dir, part| dir.join(local_path(&escape_component(part, number))));
+                .fold(base_path, |dir, part| dir.join(local_path(escape_component(part, number))));
             ["stdout", "stderr", "seq"].map(|name| dir.join(name))
         };
         write_stream(&stdout, &streams.stdout, durability)?;

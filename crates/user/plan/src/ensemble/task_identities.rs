@@ -95,8 +95,7 @@ impl TaskIdentities {
             (name, output.location == OutputLocation::Master)
         });
         let result_paths = self.result_paths.iter().map(|destination| {
-            let path =
-                self.current_dir.join(local_path(&destination.fill_local(&row, sandbox_row)));
+            let path = self.current_dir.join(local_path(destination.fill_local(&row, sandbox_row)));
             os_text::encode(PathBuf::from_iter(path.components()).as_os_str().as_encoded_bytes())
                 .into_owned()
         });

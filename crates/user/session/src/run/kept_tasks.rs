@@ -111,9 +111,7 @@ impl ResumeNotes {
                 .to_owned();
         if !is_dry_run && !self.overwritten.is_empty() {
             let dir = dirs::data()?.join("results").join(format!("{}-edited", wall_ms()));
-            for path in
-                self.overwritten.iter().map(|name| local_path(name)).filter(|path| path.is_file())
-            {
+            for path in self.overwritten.iter().map(local_path).filter(|path| path.is_file()) {
                 let names = path.components().filter(|part| matches!(part, Component::Normal(_)));
                 let copy = dir.join(PathBuf::from_iter(names));
                 dirs::create_private(copy.parent().unwrap_or(&dir))

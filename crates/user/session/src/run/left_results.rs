@@ -120,7 +120,7 @@ impl UndeliveredResults {
             else {
                 continue;
             };
-            let output_dir = local_path(&ensemble.fill(output_dir, position));
+            let output_dir = local_path(ensemble.fill(output_dir, position));
             let stored = run_result.files().map(|file| self.find_file(file.digest));
             let direct = run_result.outputs.iter().filter(|output| output.direct_number.is_some());
             let direct = direct.map(|output| self.find_direct(output, &output_dir));

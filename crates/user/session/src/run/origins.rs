@@ -152,7 +152,7 @@ impl Origins {
         };
         if let Some(submitter) = submitter {
             let row = submitter.rows.row(task).unwrap_or_default();
-            let dir = local_path(&submitter.ensemble.fill(&submitter.output_dir, row));
+            let dir = local_path(submitter.ensemble.fill(&submitter.output_dir, row));
             return Ok(route_to(dir, origin));
         }
         let submit_dir = recorded_task

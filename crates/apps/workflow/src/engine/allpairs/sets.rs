@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use muster_plan::arguments::plain_text;
 use muster_proto::os_text::local_path;
+use muster_proto::path::split_name;
 use muster_session::FileError;
 
 use super::compare::PairResult;
@@ -38,18 +39,23 @@ impl Sets {
         let mut sandbox_names: BTreeMap<&str, String> = BTreeMap::new();
         let mut used_names = BTreeSet::new();
         for (index, path) in all_paths.into_iter().enumerate() {
-            let mut name = base_name(path).to_owned();
+            let mut name = split_name(path.trim_end_matches('/')).1.to_owned();
             while RESERVED_NAMES.contains(&&*name) || !used_names.insert(name.clone()) {
                 name = format!("{index}_{name}");
             }
             sandbox_names.insert(path, name);
         }
         let members = lists.each_ref().map(|list| {
-            let names: BTreeSet<&str> = list.iter().map(|path| base_name(path)).collect();
+            let names: BTreeSet<&str> =
+                list.iter().map(|path| split_name(path.trim_end_matches('/')).1).collect();
             let use_full_paths = use_full_paths || names.len() < list.len();
             let member = |path: &String| SetMember {
                 path: local_path(path),
-                name: if use_full_paths { path.clone() } else { base_name(path).to_owned() },
+                name: if use_full_paths {
+                    path.clone()
+                } else {
+                    split_name(path.trim_end_matches('/')).1.to_owned()
+                },
                 sandbox_name: sandbox_names.get(&**path).cloned().unwrap_or_default(),
             };
             list.iter().map(member).collect::<Vec<SetMember>>()
@@ -122,10 +128,6 @@ fn read_list(file: &Path) -> Result<Vec<String>, FileError> {
     }
     let lines = lines.filter(|line| !line.is_empty());
     Ok(lines.map(str::to_owned).collect())
-}
-
-fn base_name(path: &str) -> &str {
-    path.trim_end_matches('/').rsplit('/').next().unwrap_or(path)
 }
 
 /// Sandbox names that the job uses for its own files.

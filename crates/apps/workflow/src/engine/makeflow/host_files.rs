@@ -78,7 +78,7 @@ impl Files for HostFiles<'_> {
             let outputs = makeflow.rules.iter().flat_map(|rule| &rule.outputs);
             let names =
                 BTreeSet::from_iter(outputs.map(|output| plain_name(makeflow.name(output))));
-            let paths = names.iter().map(|name| local_path(name)).chain([self.log.clone()]);
+            let paths = names.iter().map(local_path).chain([self.log.clone()]);
             let stat = paths.filter_map(|path| fs::metadata(path).ok());
             let inodes = stat.map(|metadata| (metadata.dev(), metadata.ino())).collect();
             GeneratedFiles { names, inodes }

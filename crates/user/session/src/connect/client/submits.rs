@@ -219,7 +219,7 @@ async fn prepare_to_send(template: &Template, umask: u16) -> Result<Arc<Template
             let contents = sent.take_variables();
             let digest = Digest(*blake3::hash(&contents).as_bytes());
             sent.private_variables = Some(Box::new(digest));
-            let path = local_path(&in_place.variables_path(digest));
+            let path = local_path(in_place.variables_path(digest));
             join_blocking(spawn_blocking(move || save_variables(&path, &contents))).await?;
         }
         Some(_) => {}
