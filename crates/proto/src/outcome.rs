@@ -217,7 +217,7 @@ impl RunResult {
                 | Failure::NoCheckpoint(name)
                 | Failure::OutputGone(_, name),
             ) => name.as_str().len(),
-            Err(Failure::NoInterpreter(name)) => name.len(),
+            Err(Failure::NoInterpreter(name) | Failure::Denied(name)) => name.len(),
             Err(Failure::NotStored(destination, _)) => {
                 destination.site.len() + destination.path.as_str().len()
             }
@@ -376,6 +376,8 @@ pub enum Failure {
     Overlapped,
     /// The task was to return all files that it writes, and wrote this one above its directory.
     WroteOutside(RelPath),
+    /// The program exited with status 0, although its confinement denied it this existing path.
+    Denied(String),
 }
 
 /// The reason why an archive is not unpacked.

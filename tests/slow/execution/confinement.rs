@@ -183,15 +183,22 @@ fn a_guest_runs_linked_programs_of_the_prolog_but_reads_nothing_beside_them() {
 }
 
 #[test]
-fn only_an_existing_denied_path_is_reported_even_if_the_task_succeeds() {
+fn a_task_that_ignores_a_denied_path_fails() {
     let hosts = Hosts::new();
     let (_owner, carol, _daemons) = start(&hosts, "");
 
-    let pipeline = run(&carol, "", "ls /var/log | wc -l").ended_with(0);
+    let named = run(&carol, "", "ls /var/log | wc -l").ended_with(1);
+    let unnamed = run(&carol, "", "dir=var; ls /$dir/log | wc -l").ended_with(1);
+    let logged = run(&carol, "", "dir=var; echo logs are in /$dir/log >&2").ended_with(0);
+    let ignored_typo = run(&carol, "", "ls /var/typo/log | wc -l").ended_with(0);
     let typo = run(&carol, "", "ls /var/typo/log").ended_with(1);
 
-    assert!(pipeline.stderr.contains("is denied /var/log"), "{pipeline:?}");
-    assert!(!typo.stderr.contains("confined"), "{typo:?}");
+    for denied in [named, unnamed] {
+        assert!(denied.stderr.contains("is denied /var/log"), "{denied:?}");
+    }
+    for other in [logged, ignored_typo, typo] {
+        assert!(!other.stderr.contains("confined"), "{other:?}");
+    }
 }
 
 #[test]

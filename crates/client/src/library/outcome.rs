@@ -178,9 +178,10 @@ impl TaskFailure {
                 | Failure::NotExecutable
                 | Failure::CannotStart(_) => FailureKind::CannotStart,
                 Failure::OutputGone(OWN_OUTPUT, _) => FailureKind::Other,
-                Failure::InputMissing(_) | Failure::OutputGone(..) | Failure::BadArchive { .. } => {
-                    FailureKind::Input
-                }
+                Failure::InputMissing(_)
+                | Failure::OutputGone(..)
+                | Failure::Denied(_)
+                | Failure::BadArchive { .. } => FailureKind::Input,
                 Failure::OutputMissing(_)
                 | Failure::OutputUnchanged(_)
                 | Failure::WroteOutside(_)

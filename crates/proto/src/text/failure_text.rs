@@ -111,6 +111,7 @@ pub fn describe_cause(failure: &Failure) -> String {
             "wrote {}, which is outside its directory and cannot be returned",
             display_path(name)
         ),
+        Failure::Denied(path) => format!("is confined, and ran without {}", escape_control(path)),
         Failure::NoInterpreter(line) if has_windows_line_end(line) => format!(
             "could not start: the script has Windows line endings (CRLF), so its #! line names the \
              interpreter {line}"
@@ -161,6 +162,7 @@ fn with_advice(cause: String, failure: &Failure) -> String {
         Failure::OutputGone(..) => "if you have the file, send it with --input",
         Failure::NoCheckpoint(_) => "--checkpoint must name the files that the program saves",
         Failure::WroteOutside(_) => "start from a directory that holds the file, or use --in-place",
+        Failure::Denied(_) => "the worker's owner can allow the path with --allow-read",
         Failure::OutputUnchanged(_) => "--allow-unchanged accepts such an output",
         Failure::NoInterpreter(line) if has_windows_line_end(line) => {
             "convert the script with dos2unix"

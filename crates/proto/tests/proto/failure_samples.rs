@@ -49,6 +49,7 @@ pub fn failures() -> Vec<Failure> {
         | Failure::NotStored(..)
         | Failure::Overlapped
         | Failure::WroteOutside(_)
+        | Failure::Denied(_)
         | Failure::OutlastsJobs(_)
         | Failure::Dependency(_) => None,
     };

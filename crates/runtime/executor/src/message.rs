@@ -414,6 +414,8 @@ pub enum ExitReason {
     InputMissing(RelPath),
     /// The execution's function server cannot run on this host.
     ServerRefused,
+    /// The program exited with status 0, although its confinement denied it this existing path.
+    Denied(String),
 }
 
 /// An output that was not collected.

@@ -477,7 +477,7 @@ impl<'a> SlotSupervisor<'a> {
             finished.rss_bytes_max = finished.rss_bytes_max.max(measured);
         }
         [finished.read_bytes, finished.written_bytes] = self.io_counter.take();
-        self.explain_denied_path(execution, &finished.reason)?;
+        self.explain_denied_path(execution, &mut finished.reason)?;
         match self.streams.collect(&self.store, execution)? {
             Ok((stdout, stderr)) => {
                 if is_truncated(&stdout, execution) || is_truncated(&stderr, execution) {

@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use super::SlotSupervisor;
+use crate::file_access::AllowedPaths;
 use crate::message::{ExecutionSpec, ExitReason, FinishedExecution, SharedSpec};
 
 impl SlotSupervisor<'_> {
@@ -26,7 +27,7 @@ impl SlotSupervisor<'_> {
     ) -> io::Result<FinishedExecution> {
         self.streams.clear()?;
         let mut finished = FinishedExecution::not_started(execution.execution_id, reason);
-        if self.explain_denied_path(execution, &finished.reason)?
+        if self.explain_denied_path(execution, &mut finished.reason)?
             && let Ok((_, stderr)) = self.streams.collect(&self.store, execution)?
         {
             finished.stderr = stderr;
@@ -34,12 +35,12 @@ impl SlotSupervisor<'_> {
         Ok(finished)
     }
 
-    /// Adds a line to the standard error of a confined task whose last messages name a denied path.
-    /// For a failed task, its command and a missing program count too. Returns whether it did.
+    /// Adds a line to the standard error of a confined task that was denied a path, and returns
+    /// whether it did. If that task has exited with status 0, it fails.
     pub(super) fn explain_denied_path(
         &mut self,
         execution: &ExecutionSpec,
-        reason: &ExitReason,
+        reason: &mut ExitReason,
     ) -> io::Result<bool> {
         let Some(paths) = &self.starter.confined_to else {
             return Ok(false);
@@ -63,15 +64,21 @@ impl SlotSupervisor<'_> {
         } else {
             return Ok(false);
         };
-        // A pipeline succeeds although its first command could not read a file. However, successful
-        // tasks also print paths that they never open, so only a file that exists counts for them.
-        let has_succeeded = *reason == ExitReason::Exited(0);
-        let is_cause = |path: &&str| exists_publicly(Path::new(path)).unwrap_or(!has_succeeded);
         // The command of a function call is the source code of its server.
-        let reads_command =
-            execution.call.is_none() && !has_succeeded && (lacks_program || !text.is_empty());
+        let reads_command = execution.call.is_none() && (lacks_program || !text.is_empty());
         let command = if reads_command { execution.program().as_str() } else { "" };
-        let denied = match paths.denied_in(&text).chain(paths.denied_in(command)).find(is_cause) {
+        let path = if *reason == ExitReason::Exited(0) {
+            // A pipeline succeeds although its first command could not read a file.
+            let path = find_ignored_denial(paths, &text, command);
+            if let Some(path) = path {
+                *reason = ExitReason::Denied(path.to_owned());
+            }
+            path
+        } else {
+            let mut named = paths.denied_in(&text).chain(paths.denied_in(command));
+            named.find(|path| exists_publicly(Path::new(path)).unwrap_or(true))
+        };
+        let denied = match path {
             Some(path) => format!("is denied {path}"),
             None if lacks_program => {
                 "sees only the programs of the system and of the pool's prolog".to_owned()
@@ -88,6 +95,28 @@ impl SlotSupervisor<'_> {
         self.streams.add_message(&message);
         Ok(true)
     }
+}
+
+/// Returns a path that a successful task has tried to read, and that its submitter could have read
+/// in a shell on this host.
+///
+/// Programs also log paths that they never open, and do without hidden files such as caches. A path
+/// in `stderr` therefore counts only if the command names it, or beside the system's error message.
+fn find_ignored_denial<'a>(
+    paths: &AllowedPaths,
+    stderr: &'a str,
+    command: &str,
+) -> Option<&'a str> {
+    stderr.lines().find_map(|line| {
+        let lower_case = line.to_lowercase();
+        let is_error =
+            ["no such file", "permission denied"].iter().any(|text| lower_case.contains(text));
+        paths.denied_in(line).find(|path| {
+            let is_needed = is_error && !path.contains("/.")
+                || paths.denied_in(command).any(|named| named == *path);
+            is_needed && exists_publicly(Path::new(path)) == Some(true)
+        })
+    })
 }
 
 /// Returns whether `path` exists, or `None` if other users of the host could not find that out. A

@@ -452,6 +452,7 @@ fn classify(finished: FinishedExecution) -> Option<AttemptEnd> {
         ExitReason::Cancelled => return Some(AttemptEnd::Lost(Loss::Evicted)),
         ExitReason::Recalled => return None,
         ExitReason::NoSpace => return Some(AttemptEnd::TooLarge(finished.disk_bytes)),
+        ExitReason::Denied(path) => Err(Failure::Denied(path)),
         ExitReason::Overlapped => Err(Failure::Overlapped),
         ExitReason::DirectoryFull => Err(Failure::DirectoryFull),
         ExitReason::DiskFull => return Some(AttemptEnd::Lost(Loss::DiskFull)),

@@ -149,7 +149,10 @@ fn result_and_status(error: Option<&TaskError>, is_output_missing: bool) -> (i32
         )) => (OUTPUT_MISSING, 0),
         Some(
             TaskError::Failed(
-                Failure::InputMissing(_) | Failure::OutputGone(..) | Failure::BadArchive { .. },
+                Failure::InputMissing(_)
+                | Failure::OutputGone(..)
+                | Failure::Denied(_)
+                | Failure::BadArchive { .. },
             )
             | TaskError::InputUnreadable(_),
         ) => (INPUT_MISSING, NOT_RUN),

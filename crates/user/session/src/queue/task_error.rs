@@ -44,7 +44,9 @@ impl TaskError {
                 Failure::NotExecutable => "not_executable",
                 Failure::CannotStart(_) => "cannot_start",
                 Failure::OutputGone(OWN_OUTPUT, _) => "not_brought",
-                Failure::InputMissing(_) | Failure::OutputGone(..) => "input_missing",
+                Failure::InputMissing(_) | Failure::OutputGone(..) | Failure::Denied(_) => {
+                    "input_missing"
+                }
                 Failure::OutputMissing(_) | Failure::OutputUnchanged(_) => "output_missing",
                 Failure::NotStored(..) | Failure::WroteOutside(_) => "not_brought",
                 Failure::Dependency(_) => "dependency",
@@ -134,6 +136,7 @@ fn detail_of(failure: &Failure) -> String {
         | Failure::OutputMissing(name)
         | Failure::OutputUnchanged(name) => name.to_string(),
         Failure::WroteOutside(name) => format!("{name}, which is outside the task's directory"),
+        Failure::Denied(path) => format!("{path}, which its confinement denies"),
         Failure::NotStored(destination, reason) => format!("{destination}: {reason}"),
         Failure::OutputGone(_, name) => format!("{name}, which the master does not have any more"),
         Failure::NoCheckpoint(name) => format!("its checkpoint {name} does not change"),

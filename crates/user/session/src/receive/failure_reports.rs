@@ -199,6 +199,7 @@ impl Cause {
             Failure::InputMissing(_)
             | Failure::OutputUnchanged(_)
             | Failure::WroteOutside(_)
+            | Failure::Denied(_)
             | Failure::OutputGone(..)
             | Failure::NoCheckpoint(_)
             | Failure::Dependency(_)

@@ -46,6 +46,7 @@ pub(super) fn symptom_of_failure(failure: &Failure) -> Symptom {
         | Failure::DirectoryFull
         | Failure::Overlapped
         | Failure::WroteOutside(_)
+        | Failure::Denied(_)
         | Failure::NotStored(..)
         | Failure::OutlastsJobs(_) => Symptom::Unrelated,
     }
