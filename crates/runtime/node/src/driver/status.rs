@@ -5,7 +5,7 @@ use muster_host::clock::wall_ms;
 use muster_host::runtime::stalls;
 use muster_proto::reason::{NoteKind, OmittedItems, Sentence};
 use muster_proto::wire::{Answer, Frame, LinkStatus, StatusReply};
-use muster_proto::{Peer, Role, Span, Time};
+use muster_proto::{Peer, Span, Time};
 use muster_transfer::ConnectionPool;
 use muster_transport::endpoint::{Carrier, Link};
 use muster_transport::identity::Credentials;
@@ -153,11 +153,9 @@ pub(super) fn add_host_notes(reply: &mut StatusReply, credentials: &Credentials)
         .chain(crate::host_notes::refusal_notes(credentials));
     reply.notes.splice(..0, notes.map(Sentence::from));
     // Refusals are remembered and passed on for a while, so they outlast a site's upgrade.
-    let linked = reply.links.iter().map(|link| &link.peer);
-    let foremen = Vec::from_iter(linked.filter(|peer| peer.role == Role::Foreman));
     reply.notes.retain(|note| match note.typed().map(|note| &note.kind) {
-        Some(NoteKind::ReleaseMismatch(refused)) if refused.peer.role == Role::Foreman => {
-            foremen.iter().all(|foreman| foreman.site != refused.peer.site)
+        Some(NoteKind::ReleaseMismatch(refused)) => {
+            reply.links.iter().all(|link| link.peer != refused.peer)
         }
         _ => true,
     });
