@@ -261,13 +261,13 @@ fn a_wait_keeps_its_timeout_when_the_master_is_gone() {
     waiting.finish(SOON).ended_with(4);
 }
 
-fn start_project(fixture: &Fixture) -> (Daemon<'_>, Daemon<'_>) {
+pub fn start_project(fixture: &Fixture) -> (Daemon<'_>, Daemon<'_>) {
     let mut master = Daemon::master(fixture, "p");
     let worker = Daemon::worker(fixture, "w", &master.address(), 2);
     (master, worker)
 }
 
-fn run(fixture: &Fixture, line: &str, code: i32) -> RunResult {
+pub fn run(fixture: &Fixture, line: &str, code: i32) -> RunResult {
     fixture.run(line, LONG).ended_with(code)
 }
 
@@ -318,4 +318,14 @@ fn submits_of_several_directories_get_their_own_outputs() {
     assert!(run_in("c", "wait").contains(&origin));
 
     assert_eq!(["a/r", "b/r", "c/r"].map(|name| fixture.read(name)), ["a\n", "b\n", "alone\n"]);
+}
+
+#[test]
+fn time_options_of_sbatch_point_to_time_limit() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    for line in ["submit --timeout 1h true", "submit --time 1h true", "run --time=1h true"] {
+        assert!(run(&fixture, line, 2).stderr.contains("--time-limit"), "{line}");
+    }
+    assert_eq!(run(&fixture, "submit --wait --timeout 1h true", 0).stdout, "1\n");
 }

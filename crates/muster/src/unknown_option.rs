@@ -6,6 +6,9 @@ pub fn advice(command: &str, option: &str) -> Option<&'static str> {
         return Some("options of the batch system follow `--`, as in `muster up lab -- -p long`");
     }
     let name = option.split('=').next().unwrap_or(option);
+    if name == "--time" && matches!(command, "run" | "submit" | "retry" | "update") {
+        return Some("--time-limit sets the run time limit of each task");
+    }
     let entry = ADVICE.iter().find(|(names, _)| names.contains(&name));
     entry.map(|(_, advice)| *advice)
 }

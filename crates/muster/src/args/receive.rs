@@ -14,7 +14,7 @@ pub struct ReceiveArgs {
     /// own directory if the tasks come from several; otherwise the current directory]
     #[arg(long, value_name = "DIR")]
     pub output_dir: Option<PathBuf>,
-    /// Give up after this time
+    /// Stop waiting after this time; the tasks keep running
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     pub timeout: Option<Span>,
     /// Print JSON lines: the submitted tasks, then each outcome

@@ -15,6 +15,7 @@ use serde_json::json;
 
 use crate::args::failure_limit::HaltCondition;
 use crate::args::{RECONNECT_TIMEOUT, format_ranges, refuse_late_option, refuse_unread_input};
+use crate::error::InvalidOptions;
 use crate::output::{hint_at_expanded_input, report_kept, report_nothing_to_run, warn_of_excluded};
 use crate::receive::{People, WaitSelection, Waiter};
 use crate::runtime::runtime;
@@ -23,6 +24,13 @@ pub use crate::args::SubmitArgs;
 
 /// Plans and submits the tasks. With `--wait`, also waits for them.
 pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
+    // A recorded command line may come from a release that ignored the option.
+    if args.receive.timeout.is_some() && !args.wait && args.planning.replay.is_none() {
+        return Err(InvalidOptions(
+            "--timeout limits only the wait of --wait; use --time-limit to limit each task".into(),
+        )
+        .into());
+    }
     // With `--in-place`, a marker file lets workers check that they see this same directory.
     let (_marker, in_place) = args.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
     let spec = args.spec(in_place);
