@@ -13,6 +13,7 @@ mod private_state;
 mod refused_syntax;
 mod reports;
 mod result_origins;
+mod selectors;
 mod shell_commands;
 mod topologies;
 mod up_to_date;

@@ -6,9 +6,8 @@ use std::io::{self, Write};
 
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
-use muster_proto::numbering::Numbering;
 use muster_proto::phase::Phase;
-use muster_proto::task_set::TaskRange;
+use muster_proto::task_set::{TaskRange, TaskSet};
 use muster_proto::wire::{KnownState, WaitingQueue};
 use muster_proto::{Span, TaskId};
 use muster_report::csv;
@@ -35,69 +34,100 @@ pub enum ListFormat {
 }
 
 /// Selects tasks by number, state, phase or category.
+#[derive(Clone)]
 pub struct TaskFilter {
+    pub selectors: Selectors,
     ranges: Vec<TaskRange>,
-    property: Option<Property>,
+    /// The tasks of `ranges`, if a state or a category narrows them down.
+    within: Option<TaskSet>,
     /// The selected submission, if the user wrote `last` (the latest from this host) or `here` (the
     /// latest from this directory).
     last_submit: Option<LastSubmit>,
-    /// The master's name, if the user wrote `.`.
+    /// The master's name, if the user wrote only `.`.
     study_at: Option<String>,
 }
 
-/// The state, phase or category that a task must have. A phase is a finer division of the states,
-/// for example `queued` or `staging`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Property {
+/// A comma-separated list of selectors, sorted by kind. A task is selected if it matches one
+/// selector of each kind that the list has.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Selectors {
+    /// The text of the [`TaskSelector`], which is `all` if the list has none.
+    pub tasks: String,
+    pub conditions: Vec<Condition>,
+    pub categories: Vec<String>,
+}
+
+/// A state or phase that a task may have. A phase is a finer division of the states, for example
+/// `queued` or `staging`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
     State(TaskState),
     Phase(Phase),
     Held,
-    Category(String),
 }
 
-impl Property {
-    /// Parses `failed`, `state=failed`, `queued`, `phase=running`, `held` or `@name`.
-    fn parse(text: &str) -> Option<Property> {
-        if let Some(category) = text.strip_prefix('@').filter(|name| !name.is_empty()) {
-            return Some(Property::Category(category.to_owned()));
+impl Selectors {
+    /// Parses a list such as `1-10,failed,phase=running,held,@name`.
+    ///
+    /// # Errors
+    /// Fails if the items that are no state, phase or category do not form a [`TaskSelector`].
+    pub fn parse(text: &str) -> Result<Selectors, BadSelector> {
+        let mut selectors = Selectors::default();
+        let mut others = Vec::new();
+        for item in text.split(',') {
+            let state_name = item.strip_prefix("state=").unwrap_or(item);
+            let phase_name = item.strip_prefix("phase=").unwrap_or(state_name);
+            let condition = TaskState::named(state_name)
+                .map(Condition::State)
+                .or(Phase::named(phase_name).map(Condition::Phase))
+                .or((phase_name == "held").then_some(Condition::Held));
+            if let Some(category) = item.strip_prefix('@').filter(|name| !name.is_empty()) {
+                selectors.categories.push(category.to_owned());
+            } else if let Some(condition) = condition {
+                selectors.conditions.push(condition);
+            } else {
+                others.push(item);
+            }
         }
-        let name = text.strip_prefix("state=").unwrap_or(text);
-        let phase_name = text.strip_prefix("phase=").unwrap_or(name);
-        let phase = Phase::named(phase_name);
-        let state = TaskState::named(name).map(Property::State);
-        state.or(phase.map(Property::Phase)).or((phase_name == "held").then_some(Property::Held))
+        selectors.tasks = if others.is_empty() { "all".to_owned() } else { others.join(",") };
+        TaskSelector::parse(&selectors.tasks)?;
+        Ok(selectors)
     }
 
-    fn matches(&self, record: &TaskRecord) -> bool {
-        match self {
-            Property::State(state) => record.state == *state,
-            Property::Phase(phase) => record.phase() == *phase,
-            Property::Held => record.is_held,
-            Property::Category(name) => record.category == *name,
-        }
+    /// Returns whether the list has a state, a phase or a category.
+    pub fn has_properties(&self) -> bool {
+        !self.conditions.is_empty() || !self.categories.is_empty()
     }
 }
 
 impl TaskFilter {
-    /// Parses a state, a phase, an `@category` or a `TaskSelector`.
+    /// Parses [`Selectors`]. Asks the master for the tasks of `.` if other selectors narrow it down.
     ///
     /// # Errors
-    /// Fails if the text is none of these, or if `last` or `here` matches no submit.
+    /// Fails if the text is invalid, or if `.`, `last` or `here` matches no submit.
     pub fn parse(text: &str, master: &MasterAddressArgs) -> Result<TaskFilter, CommandError> {
         let name = &master.name()?;
-        let property = Property::parse(text);
-        let selector = match property {
-            Some(_) => TaskSelector::All,
-            None => TaskSelector::parse_at(text, master)?,
-        };
-        let ranges = selector.ranges(name)?;
+        let selectors = Selectors::parse(text)?;
+        let selector = TaskSelector::parse_at(&selectors.tasks, master)?;
         // The master of a local run has only that run's tasks, and no index of them.
         let is_own_master = || running_runs().iter().any(|run| run.name == *name && run.is_here);
-        let study_at = (selector == TaskSelector::Study && !is_own_master()).then(|| name.clone());
-        Ok(TaskFilter { ranges, property, last_submit: selector.recorded_submit(name)?, study_at })
+        let mut filter = TaskFilter {
+            study_at: (selector == TaskSelector::Study && !is_own_master()).then(|| name.clone()),
+            last_submit: selector.recorded_submit(name)?,
+            selectors,
+            ..TaskFilter::of(selector.ranges(name)?)
+        };
+        if filter.selectors.has_properties() && selector != TaskSelector::All {
+            if filter.is_study() {
+                filter.ranges = master.with_client(async |client| filter.ranges(client).await)?;
+                filter.study_at = None;
+            }
+            filter.within = Some(filter.ranges.iter().copied().collect());
+        }
+        Ok(filter)
     }
 
-    /// Returns whether the selector is `.`.
+    /// Returns whether `.` is the only selector.
     pub fn is_study(&self) -> bool {
         self.study_at.is_some()
     }
@@ -105,31 +135,27 @@ impl TaskFilter {
     /// Returns whether the selection stands for whole commands, including the tasks that they have
     /// yet to submit. Numbers, a retry, and the tasks that are under way do not.
     pub fn includes_later_tasks(&self) -> bool {
-        match (&self.property, &self.last_submit) {
-            (Some(Property::State(state)), _) => *state == TaskState::Waiting,
-            (Some(Property::Phase(phase)), _) => [Phase::Waiting, Phase::Queued].contains(phase),
-            (Some(Property::Held | Property::Category(_)), _) => true,
-            (None, Some(command)) => command.run.is_some() || command.is_run,
-            (None, None) => self.ranges == [(TaskId(1), TaskId(u64::MAX))],
-        }
+        let conditions = &self.selectors.conditions;
+        let is_unstarted = |condition: &Condition| match condition {
+            Condition::State(state) => *state == TaskState::Waiting,
+            Condition::Phase(phase) => [Phase::Waiting, Phase::Queued].contains(phase),
+            Condition::Held => true,
+        };
+        let is_whole = match &self.last_submit {
+            Some(command) => command.run.is_some() || command.is_run,
+            None => self.ranges == [(TaskId(1), TaskId(u64::MAX))],
+        };
+        is_whole && (conditions.is_empty() || conditions.iter().any(is_unstarted))
     }
 
-    /// Returns whether `text` is a syntactically valid filter.
-    pub fn is_valid_filter(text: &str) -> bool {
-        Property::parse(text).is_some() || TaskSelector::parse(text).is_ok()
-    }
-
-    /// Returns whether tasks are selected by their state, not by their numbers.
+    /// Returns whether the selection depends on the states of the tasks.
     pub fn is_by_state(&self) -> bool {
-        matches!(self.property, Some(Property::State(_) | Property::Phase(_) | Property::Held))
+        !self.selectors.conditions.is_empty()
     }
 
-    /// Returns the category by which tasks are selected.
+    /// Returns the first of the categories by which tasks are selected.
     pub fn category(&self) -> Option<&str> {
-        match &self.property {
-            Some(Property::Category(name)) => Some(name),
-            Some(Property::State(_) | Property::Phase(_) | Property::Held) | None => None,
-        }
+        self.selectors.categories.first().map(String::as_str)
     }
 
     /// Returns the record of the command that `last` or `here` has selected.
@@ -137,26 +163,36 @@ impl TaskFilter {
         self.last_submit.as_ref()
     }
 
-    /// Returns the state by which tasks are selected.
+    /// Returns the state by which tasks are selected, if it is the only selector.
     pub fn state(&self) -> Option<TaskState> {
-        match self.property {
-            Some(Property::State(state)) => Some(state),
-            Some(Property::Category(_) | Property::Phase(_) | Property::Held) | None => None,
+        match (&self.selectors.conditions[..], &self.within, self.category()) {
+            ([Condition::State(state)], None, None) => Some(*state),
+            _ => None,
         }
     }
 
-    /// Returns whether the condition on the state, phase or category holds for a task.
+    /// Returns whether a filter with a state, a phase or a category selects a task. Always holds
+    /// for other filters.
     pub fn holds(&self, record: &TaskRecord) -> bool {
-        self.property.as_ref().is_none_or(|property| property.matches(record))
+        let Selectors { conditions, categories, .. } = &self.selectors;
+        let matches = |condition: &Condition| match condition {
+            Condition::State(state) => record.state == *state,
+            Condition::Phase(phase) => record.phase() == *phase,
+            Condition::Held => record.is_held,
+        };
+        (conditions.is_empty() || conditions.iter().any(matches))
+            && (categories.is_empty() || categories.contains(&record.category))
+            && self.within.as_ref().is_none_or(|tasks| tasks.contains(record.task))
     }
 
     /// Selects the tasks of `ranges`.
     pub fn of(ranges: Vec<TaskRange>) -> TaskFilter {
-        TaskFilter { ranges, property: None, last_submit: None, study_at: None }
+        let selectors = Selectors::default();
+        TaskFilter { selectors, ranges, within: None, last_submit: None, study_at: None }
     }
 
     /// Returns the selected tasks as ranges. Fetches task records only if the filter has a
-    /// `Property`.
+    /// state, a phase or a category.
     ///
     /// # Errors
     /// See [`TaskFilter::for_each`].
@@ -164,7 +200,7 @@ impl TaskFilter {
         if let Some(name) = &self.study_at {
             return Ok(read_study(client, name).await?.states().all_tasks().ranges().collect());
         }
-        if self.property.is_none() {
+        if !self.selectors.has_properties() {
             self.check_last(client).await?;
             return Ok(self.ranges.clone());
         }
@@ -199,7 +235,8 @@ impl TaskFilter {
         client: &Client,
         visit: impl FnMut(&TaskRecord) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
-        let locations = if matches!(self.property, Some(Property::Phase(_))) {
+        let is_phase = |condition: &Condition| matches!(condition, Condition::Phase(_));
+        let locations = if self.selectors.conditions.iter().any(is_phase) {
             fetch_task_locations(client).await?
         } else {
             TaskPlaces::default()
@@ -229,7 +266,7 @@ impl TaskFilter {
         for (first, last) in &self.ranges {
             let mut next = Some(*first);
             while let Some(first) = next.filter(|first| first <= last) {
-                let mut page = if let Some(Property::Phase(phase)) = self.property {
+                let mut page = if let [Condition::Phase(phase)] = self.selectors.conditions[..] {
                     client.list_phase((first, *last), phase).await?
                 } else {
                     client.list_tasks(first, *last).await?
@@ -244,20 +281,14 @@ impl TaskFilter {
     }
 
     /// Checks that the master has not lost or reused the task numbers of the selected submission.
-    async fn check_last(&self, client: &Client) -> Result<(), CommandError> {
-        if self.last_submit.is_some() {
-            self.check_last_in(&client.numbering().await?)?;
-        }
-        Ok(())
-    }
-
-    /// Like `check_last`, for a caller that has already fetched `numbering`, the master's record of
-    /// the task numbers that it has issued.
     ///
     /// # Errors
-    /// Fails if the master has lost the selected submit.
-    pub fn check_last_in(&self, numbering: &Numbering) -> Result<(), BadSelector> {
-        self.last_submit.as_ref().map_or(Ok(()), |last| check_last_submit(last, numbering))
+    /// Fails if it has, or if the master is unreachable.
+    pub async fn check_last(&self, client: &Client) -> Result<(), CommandError> {
+        if let Some(last) = &self.last_submit {
+            check_last_submit(last, &client.numbering().await?)?;
+        }
+        Ok(())
     }
 }
 
@@ -435,3 +466,20 @@ const CSV_HEADER: [&str; 14] = [
     "retried_as",
     "phase",
 ];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn selectors_are_sorted_by_kind() {
+        let selectors = Selectors::parse("@a,1-3,failed,held,@b,7").expect("the list is valid");
+
+        assert_eq!(selectors.tasks, "1-3,7");
+        assert_eq!(selectors.conditions, [Condition::State(TaskState::Failed), Condition::Held]);
+        assert_eq!(selectors.categories, ["a", "b"]);
+        for invalid in ["@a,faild", "failed,", ".,5", "here,last", "@"] {
+            assert!(Selectors::parse(invalid).is_err(), "{invalid}");
+        }
+    }
+}

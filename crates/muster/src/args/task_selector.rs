@@ -59,6 +59,9 @@ impl TaskSelector {
         }
         let mut ranges = Vec::new();
         for part in text.split(',') {
+            if ["all", "last", "here", ".", "./"].contains(&part) {
+                return Err(BadSelector::Combined { word: part.to_owned() });
+            }
             let (range, step) = part.split_once(':').unwrap_or((part, "1"));
             let (first, last) = range.split_once('-').unwrap_or((range, range));
             let first = parse_task(first).ok_or_else(syntax_error)?;
@@ -311,6 +314,9 @@ pub enum BadSelector {
         "{text:?} selects no tasks: write . for this directory, or 5, 1-10, 1-10:2, 1,3, all, here or last"
     )]
     Syntax { text: String },
+    /// A selector that stands for a set of tasks is listed beside another one.
+    #[error("`{word}` can be combined only with states and categories, as in `{word} failed`")]
+    Combined { word: String },
     /// The selection has more ranges than fit in one protocol frame.
     #[error(
         "a selection may have at most {RANGES_MAX} separate numbers and ranges, and each number \
@@ -364,6 +370,7 @@ impl Diagnostic for BadSelector {
     fn code(&self) -> &'static str {
         match self {
             BadSelector::Syntax { .. }
+            | BadSelector::Combined { .. }
             | BadSelector::TooManyRanges
             | BadSelector::NotOne { .. }
             | BadSelector::Unknown { .. }

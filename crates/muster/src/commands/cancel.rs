@@ -16,7 +16,8 @@ pub struct CancelArgs {
     /// Tasks to cancel: `.` (everything submitted from this directory), numbers (`5`, `1,3`, `1-10`,
     /// or `1-10:2` for every second task), `all`, `here` (the latest submission from this
     /// directory), `last` (the latest submission from this computer), `waiting`, `running`, `held`,
-    /// or a category such as `@fold`
+    /// or a category such as `@fold`. Several states or several categories mean any of them, and
+    /// selectors of different kinds must all match, as in `. waiting held`
     #[arg(required = true, value_name = "TASKS")]
     selector: Vec<String>,
     #[command(flatten)]
@@ -31,7 +32,7 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
     let tasks = TaskFilter::parse(&text, &master)?;
     let (count, is_submitter) = master.with_client(async |client| {
         // A master that has lost a task may have reissued its number to a different task.
-        check_not_reissued(&text, &name, &client.numbering().await?)?;
+        check_not_reissued(&tasks.selectors.tasks, &name, &client.numbering().await?)?;
         // The master cannot tell whether the tasks in a site's reserve still match `waiting` or
         // `running`.
         if tasks.is_by_state()

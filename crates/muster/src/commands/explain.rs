@@ -21,7 +21,7 @@ use muster_study::records::run_record::TaskEntry;
 use crate::args::{MasterAddressArgs, RecordedRunArgs};
 use crate::output::{local_time, print, shell_quote};
 use crate::own_tunnels::with_own_tunnels;
-use crate::task_list::TaskFilter;
+use crate::task_list::{Selectors, TaskFilter};
 
 /// The documentation pages for error codes, one file per code.
 static ERROR_PAGES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../docs/errors");
@@ -177,7 +177,7 @@ fn to_text<T: AsRef<str>>(lines: &[T]) -> String {
 /// Parses a task selector, a digest, an error code or a path. A number means a task even if a file
 /// has that name; `./17` selects the file.
 fn parse_subject(text: &str) -> Result<Subject, CommandError> {
-    if TaskFilter::is_valid_filter(text) {
+    if Selectors::parse(text).is_ok() {
         return Ok(Subject::Tasks);
     }
     if let Ok(digest) = text.parse() {

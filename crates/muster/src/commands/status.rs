@@ -41,7 +41,8 @@ pub struct StatusArgs {
     /// List tasks instead of the summary. List all tasks, those of the study in this directory (.),
     /// or select them by number (1-10, last) or by state (waiting, held, running, done, failed,
     /// cancelled). `running` includes tasks that are assigned but have not started; use
-    /// `phase=running` to leave them out
+    /// `phase=running` to leave them out. Separate several selectors with commas, as in
+    /// `.,failed,cancelled`
     #[arg(long, value_name = "TASKS", num_args = 0..=1, default_missing_value = "all")]
     tasks: Option<String>,
     /// Print the status again every two seconds, until interrupted

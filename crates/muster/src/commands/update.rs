@@ -76,7 +76,7 @@ pub fn update(args: &UpdateArgs) -> Result<ExitCode, CommandError> {
     let name = master.name()?;
     let tasks = TaskFilter::parse(&selector, &master)?;
     let count = master.with_client(async |client| {
-        check_not_reissued(&selector, &name, &client.numbering().await?)?;
+        check_not_reissued(&tasks.selectors.tasks, &name, &client.numbering().await?)?;
         request.ranges = tasks.unfinished_ranges(client).await?;
         request.includes_later_tasks = tasks.includes_later_tasks();
         if matches!(TaskSelector::parse(&selector), Ok(TaskSelector::All)) {

@@ -31,7 +31,8 @@ pub struct WaitArgs {
     /// Tasks to wait for: `.` (the study in this directory), numbers (`5`, `1,3`, `1-10`, or
     /// `1-10:2` for every second task), `all`, `here` (the latest submission from this directory),
     /// `last` (the latest submission from this computer), a state such as `failed`, or a category
-    /// such as `@fold`
+    /// such as `@fold`. Several states or several categories mean any of them, and selectors of
+    /// different kinds must all match, as in `. @fold @merge`
     #[arg(default_value = "all", value_name = "TASKS")]
     selector: Vec<String>,
     #[command(flatten)]
@@ -118,9 +119,11 @@ async fn discard(
     // A master that has lost tasks, for example in a restore from a backup, may have reissued their
     // numbers. Discard nothing in that case, because the user's numbers may now mean other tasks.
     let numbering = client.numbering().await?;
-    let checked = filter.check_last_in(&numbering).map_err(CommandError::from);
-    if let Err(error) = checked.and_then(|()| check_not_reissued(selector, master_name, &numbering))
-    {
+    let checked = check_not_reissued(&filter.selectors.tasks, master_name, &numbering);
+    if let Err(error) = filter.check_last(client).await.and(checked) {
+        if error.exit_code() == ExitCode::Unreachable {
+            return Err(error);
+        }
         eprintln!(" nothing is discarded: {error}");
         return Ok(ExitCode::Success);
     }

@@ -102,11 +102,17 @@ impl WaitSelection {
         };
         if filter.is_study() {
             return Ok(WaitSelection { scope: Scope::Study, ..selection });
-        } else if let Some(category) = filter.category() {
-            selection.lost = SubmitHistory::read(name, &numbering)?.lost_of_category(category);
-            selection.add_category(client, category, people).await?;
-        } else if filter.is_by_state() {
-            selection.must_succeed.extend(filter.ranges(client).await?);
+        } else if filter.selectors.has_properties() {
+            if !matches!(TaskSelector::parse(&filter.selectors.tasks)?, TaskSelector::Study) {
+                existing_tasks(&filter.selectors.tasks, name, &numbering)?;
+            }
+            let mut others = filter.clone();
+            let categories = std::mem::take(&mut others.selectors.categories);
+            selection.must_succeed.extend(others.ranges(client).await?);
+            if !categories.is_empty() {
+                let history = SubmitHistory::read(name, &numbering)?;
+                selection.keep_categories(client, &categories, &history).await?;
+            }
         } else {
             selection.must_succeed = existing_tasks(text, name, &numbering)?;
         }
@@ -164,26 +170,35 @@ impl WaitSelection {
         exit
     }
 
-    async fn add_category(
+    /// Narrows the selection down to the tasks of the categories `names`.
+    async fn keep_categories(
         &mut self,
         client: &Client,
-        name: &str,
-        people: People,
+        names: &[String],
+        history: &SubmitHistory<'_>,
     ) -> Result<(), CommandError> {
+        let candidates = std::mem::take(&mut self.must_succeed);
         let mut without_category = TaskSet::default();
+        let mut unknown = Vec::from_iter(names);
         let add = |record: &TaskRecord| {
             if record.is_partial {
                 without_category.insert(record.task);
-            } else if record.category == name {
+            } else if names.contains(&record.category) {
+                unknown.retain(|name| **name != record.category);
                 self.must_succeed.insert(record.task);
             }
             Ok(())
         };
         TaskFilter::of(vec![(TaskId(1), TaskId(u64::MAX))]).for_each(client, add).await?;
-        self.uncategorized = pending_tasks(&client.task_states(&without_category).await?, people);
-        if self.must_succeed.is_empty() && self.uncategorized.is_empty() && self.lost.is_empty() {
-            let name = name.to_owned();
-            return Err(BadSelector::NoCategory { name }.into());
+        self.must_succeed = self.must_succeed.intersection(&candidates);
+        let states = client.task_states(&without_category.intersection(&candidates)).await?;
+        self.uncategorized = pending_tasks(&states, self.people);
+        for name in names {
+            let lost = history.lost_of_category(name);
+            if unknown.contains(&name) && self.uncategorized.is_empty() && lost.is_empty() {
+                return Err(BadSelector::NoCategory { name: name.clone() }.into());
+            }
+            self.lost.extend(lost.intersection(&candidates).ranges());
         }
         Ok(())
     }
