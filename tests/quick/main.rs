@@ -9,6 +9,7 @@ mod formats;
 mod modes;
 mod other_release;
 mod overwrite_rules;
+mod printed_output;
 mod private_state;
 mod refused_syntax;
 mod reports;

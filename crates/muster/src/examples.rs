@@ -112,6 +112,8 @@ undrain
     muster undrain campus --project first
 logs
     muster logs 17
+    muster logs . > results.txt
+    muster logs . failed --stderr
     muster logs 17 --follow --stderr
     muster logs last --file progress.txt
 master

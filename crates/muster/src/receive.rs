@@ -8,6 +8,7 @@ mod selection;
 mod verdict;
 
 use std::io::{self, IsTerminal as _};
+use std::os::unix::fs::FileTypeExt as _;
 use std::time::Duration;
 
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -20,6 +21,7 @@ use muster_session::receive::obstacles::{find_failure_limits, watch_blocked, wat
 use muster_session::receive::overlaps::report_overlaps;
 use muster_session::run::{Arrival, Run, RunPlan, RunPolicy};
 use muster_session::scratch::{Cleanup, Scratch, command_scratch};
+use muster_study::records::recorded_tasks::RecordedTasks;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use crate::args::{ReceiveArgs, SubmitArgs};
@@ -120,6 +122,9 @@ impl<'a> Waiter<'a> {
         let wait_and_report = async {
             let selection = selection.await?;
             let (exit, judged) = self.wait_for(&selection).await?;
+            if selection.scope != Scope::Submitted {
+                note_earlier_output(client, &judged.difference(self.run.received()), &selection);
+            }
             let is_selected = |task| match selection.scope {
                 Scope::Submitted | Scope::Named | Scope::All => {
                     selection.must_succeed.contains(task) || self.run.received().contains(task)
@@ -212,6 +217,30 @@ impl<'a> Waiter<'a> {
                 return Ok(());
             }
         }
+    }
+}
+
+/// Warns if standard output goes to a file or a pipe, and lacks what some of the `earlier` tasks
+/// printed because another command has received it.
+fn note_earlier_output(client: &Client, earlier: &TaskSet, selection: &WaitSelection) {
+    let is_captured = std::fs::metadata("/proc/self/fd/1")
+        .is_ok_and(|metadata| !metadata.file_type().is_char_device());
+    if !is_captured || earlier.is_empty() {
+        return;
+    }
+    let Ok(mut records) = RecordedTasks::open(client.master_id()) else {
+        return;
+    };
+    let numbering = client.known_numbering();
+    // Stop at an unreadable record, because this warning is no reason to fail the wait.
+    let ends = earlier.tasks().map_while(|task| records.find_end(&numbering, task).ok());
+    let mut streams = ends.flatten().filter_map(|(_, entry)| entry.streams);
+    if streams.any(|streams| streams.written[0] > 0) {
+        let selector =
+            if selection.scope == Scope::Study { ".".to_owned() } else { earlier.to_selector() };
+        eprintln!(
+            " warning: output that an earlier command has received is not printed again; `muster logs {selector}` prints it"
+        );
     }
 }
 

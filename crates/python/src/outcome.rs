@@ -182,13 +182,6 @@ impl Outcome {
         self.0.record.note.as_deref()
     }
 
-    /// Whether (standard output, standard error) are truncated. That can happen if the outcome was
-    /// restored from an earlier run's record.
-    #[getter]
-    fn cut_streams(&self) -> (bool, bool) {
-        self.0.downloaded.truncated_streams.into()
-    }
-
     /// All that was written to standard output.
     #[getter]
     fn stdout<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
@@ -222,7 +215,7 @@ pub fn find_matches(
 fn read_stream<'py>(py: Python<'py>, contents: &StreamContents) -> PyResult<Bound<'py, PyBytes>> {
     match contents {
         StreamContents::Memory(bytes) => Ok(PyBytes::new(py, bytes)),
-        StreamContents::File(_) | StreamContents::Spooled(_) => {
+        StreamContents::File(_) | StreamContents::Spooled(_) | StreamContents::Stored(_) => {
             Ok(PyBytes::new(py, &py.detach(|| contents.read())?))
         }
     }

@@ -21,9 +21,7 @@ fn logs_and_explain_show_a_task_after_its_delivery() {
     fixture.run("wait all", SOON).ended_with(0);
 
     let logs = fixture.run("logs 1", SOON).ended_with(0);
-    // Only the last 64 KiB of the output are kept.
-    assert!(logs.stdout.len() == 64 << 10 && logs.stdout.ends_with("\n100000\n"));
-    assert!(logs.stderr.contains("wrote 588895 bytes"), "{}", logs.stderr);
+    assert_eq!((logs.stdout.len(), logs.stderr.as_str()), (588_895, ""));
     let explained = fixture.run("explain 1", SOON).ended_with(0).stdout;
     assert!(
         explained.contains("of run 2, delivered") && explained.contains(" to x\n"),

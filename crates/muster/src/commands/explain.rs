@@ -58,15 +58,23 @@ pub fn explain(args: &ExplainArgs) -> Result<ExitCode, CommandError> {
         }
         Subject::Tasks => {
             // For `--run` or a local run, answer from the run's record instead of asking a master.
-            if let Some((run, entry)) = args.run.find(&args.subject, &master)? {
-                let outcome = entry.failure.as_deref().unwrap_or("done");
-                let outcome =
-                    format!("{outcome} at {} after {}", entry.worker, Span::millis(entry.wall_ms));
-                return print(&to_text(&[
-                    muster_study::records::run_record::with_shell(&entry.command, entry.is_in_bash),
-                    describe_delivery(run, &entry),
-                    outcome,
-                ]));
+            if let Some((run, entries)) = args.run.find(&args.subject, &master)? {
+                let lines = entries.iter().flat_map(|entry| {
+                    let outcome = entry.failure.as_deref().unwrap_or("done");
+                    [
+                        muster_study::records::run_record::with_shell(
+                            &entry.command,
+                            entry.is_in_bash,
+                        ),
+                        describe_delivery(run, entry),
+                        format!(
+                            "{outcome} at {} after {}",
+                            entry.worker,
+                            Span::millis(entry.wall_ms)
+                        ),
+                    ]
+                });
+                return print(&to_text(&Vec::from_iter(lines)));
             }
             let tasks = TaskFilter::parse(&args.subject, &master)?;
             master.with_client(async |client| {

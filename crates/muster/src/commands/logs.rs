@@ -1,9 +1,10 @@
-//! `muster logs`: prints a task's output.
+//! `muster logs`: prints the output of tasks.
 //!
-//! While the task runs, its output comes from the worker. After the task has ended, the output
-//! comes from the master. Once the result has been downloaded, the output comes from this
-//! computer's record of the `muster run` or `muster submit`.
+//! While a task runs, its output comes from the worker. After the task has ended, the output comes
+//! from the master. Once the result has been downloaded, the output comes from this computer's
+//! record of the `muster run` or `muster submit`.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom, Write};
@@ -13,9 +14,10 @@ use clap::Args;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::limits::OUTPUT_CHUNK_BYTES_MAX;
 use muster_proto::logs::task_record::TaskRecord;
-use muster_proto::outcome::{CapturedStream, Outcome, OutcomeKind, RunResult};
+use muster_proto::outcome::{CapturedStream, Outcome, OutcomeKind};
 use muster_proto::task::FileRef;
-use muster_proto::wire::{OutputChunk, OutputSource, OutputUnavailable};
+use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::wire::{KnownState, OutputChunk, OutputSource, OutputUnavailable};
 use muster_proto::{AttemptNo, RelPath, TaskId};
 use muster_report::escape::escape_control;
 use muster_session::scratch::{Cleanup, command_scratch};
@@ -26,21 +28,23 @@ use muster_study::records::run_record::TaskEntry;
 use tokio::time::sleep;
 
 use crate::args::{
-    BadSelector, MasterAddressArgs, RECONNECT_TIMEOUT, RecordedRunArgs, TaskSelector,
-    existing_tasks,
+    BadSelector, MasterAddressArgs, RECONNECT_TIMEOUT, RecordedRunArgs, existing_tasks,
 };
-use crate::output::{local_time, print};
+use crate::output::print_error;
 use crate::runtime::runtime;
 use crate::task_list::TaskFilter;
 
-/// Print the output of a running or finished task
+/// Print the output of running or finished tasks
 ///
-/// If the task failed, its standard error is also printed, to standard error. After the result has
-/// been downloaded, this computer keeps the last 64 KiB of each stream.
+/// Several tasks are printed one after another, in the order of their numbers. If a task failed,
+/// its standard error is also printed, to standard error. After a result has been downloaded, this
+/// computer keeps the whole output; of a local `muster run`, it keeps the last 64 KiB of each stream.
 #[derive(Args, Debug)]
 pub struct LogsArgs {
-    /// Task number, such as 17 or t17; or `last`, if your latest submission was a single task
-    task: String,
+    /// Tasks to print, selected as for `muster wait`: `.`, numbers such as `17` or `1-10`, `all`,
+    /// `here`, `last`, a state such as `failed`, or a category such as `@fold`
+    #[arg(required = true, value_name = "TASKS")]
+    selector: Vec<String>,
     #[command(flatten)]
     master: MasterAddressArgs,
     #[command(flatten)]
@@ -48,10 +52,10 @@ pub struct LogsArgs {
     /// Print standard error instead of standard output
     #[arg(long, conflicts_with = "file")]
     stderr: bool,
-    /// Print this file from the task's sandbox instead
+    /// Print this file from each task's sandbox instead
     #[arg(long, value_name = "NAME", value_parser = RelPath::new)]
     file: Option<RelPath>,
-    /// Wait for the task to start, and keep printing its output until it ends
+    /// Wait for each task to start, and keep printing its output until it ends
     #[arg(short, long)]
     follow: bool,
 }
@@ -63,62 +67,132 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
         None if args.stderr => OutputSource::Stderr,
         None => OutputSource::Stdout,
     };
-    if let Some((run, entry)) = args.run.find(&args.task, &master)? {
-        return print_recorded(TaskId(entry.number), &source, run, &entry, 0)
-            .map(|()| ExitCode::Success);
-    }
-    let name = master.name()?;
-    let selector = TaskSelector::parse_at(&args.task, &master)?;
-    let ranges = if matches!(selector, TaskSelector::Study) {
-        let filter = TaskFilter::parse(&args.task, &master)?;
-        master.with_client(async |client| filter.ranges(client).await)?
+    let text = args.selector.join(",");
+    let mut missing = MissingOutput::default();
+    let printed = if let Some((run, entries)) = args.run.find(&text, &master)? {
+        entries.iter().try_for_each(|entry| {
+            let task = TaskId(entry.number);
+            missing.add(task, print_recorded(task, &source, run, entry, 0))
+        })
     } else {
-        selector.ranges(&name)?
-    };
-    let [(task, last)] = ranges[..] else {
-        return Err(BadSelector::NotOne { text: args.task.clone() }.into());
-    };
-    if task != last {
-        return Err(BadSelector::NotOne { text: args.task.clone() }.into());
-    }
-    runtime()?.block_on(async {
-        let client = master.connect(RECONNECT_TIMEOUT).await?;
-        let numbering = client.numbering().await?;
-        // Fail if the task was submitted but the master has lost it. If it was never submitted (its
-        // number is above `last_used`), `OutputReader` reports that later.
-        if task <= numbering.last_used {
-            let text = if args.task == "." { task.to_string() } else { args.task.clone() };
-            existing_tasks(&text, &name, &numbering)?;
-        }
-        let mut has_checkpoints = false;
-        let note_checkpoints = |record: &TaskRecord| {
-            has_checkpoints = record.has_checkpoints;
+        let name = master.name()?;
+        let filter = TaskFilter::parse(&text, &master)?;
+        runtime()?.block_on(async {
+            let client = master.connect(RECONNECT_TIMEOUT).await?;
+            let tasks = select_tasks(&client, &filter, &name).await?;
+            print_tasks(&client, &tasks, &source, args, &mut missing).await?;
+            client.close().await;
             Ok(())
-        };
-        let subscribes_early = args.follow && task <= numbering.last_used;
-        if subscribes_early {
-            TaskFilter::of(vec![(task, task)]).for_each(&client, note_checkpoints).await?;
+        })
+    };
+    if let Err(error) = printed {
+        // A closed pipe, as in `muster logs | head`, is not an error.
+        let cause: &(dyn Error + 'static) = &*error;
+        let file = cause.downcast_ref::<FileError>();
+        if file.is_none_or(|error| error.source.kind() != io::ErrorKind::BrokenPipe) {
+            return Err(error);
         }
-        // Subscribe to the outcome before reading, because the master drops an outcome once the
-        // submitter has collected it.
-        let mut reader = OutputReader {
-            outcomes: if subscribes_early { Some(client.follow(task).await?) } else { None },
-            has_checkpoints,
-            client: &client,
-            task,
-            source,
-            attempt_no: None,
-            printed_bytes: 0,
-            has_file_shrunk: false,
-        };
-        match reader.read(args.follow).await {
-            // A closed pipe, as in `muster logs | head`, is not an error.
-            Err(error) if is_broken_pipe(&error) => {}
-            read => read?,
+    }
+    let exit = if missing.0.is_empty() { ExitCode::Success } else { ExitCode::Failed };
+    for (why, tasks) in missing.0 {
+        print_error(&NoOutput { tasks, why });
+    }
+    Ok(exit)
+}
+
+/// Returns the existing tasks that `filter` selects at the master `name`.
+async fn select_tasks(
+    client: &Client,
+    filter: &TaskFilter,
+    name: &str,
+) -> Result<TaskSet, CommandError> {
+    let numbering = client.numbering().await?;
+    let ranges = filter.ranges(client).await?;
+    if let [(task, last)] = ranges[..]
+        && task == last
+        && task > numbering.last_used
+    {
+        return Err(NoOutput::of(task, "never submitted"));
+    }
+    if !filter.selectors.tasks.starts_with('.') {
+        // Fail if the master has lost a selected task.
+        existing_tasks(&filter.selectors.tasks, name, &numbering)?;
+    }
+    let numbering = client.numbering().await?;
+    let issued = ranges.into_iter().flat_map(|range| numbering.issued_in(range));
+    let tasks: TaskSet = issued.map(|issued| issued.range()).collect();
+    match filter.category() {
+        Some(name) if tasks.is_empty() && !filter.is_by_state() => {
+            Err(BadSelector::NoCategory { name: name.to_owned() }.into())
         }
-        client.close().await;
-        Ok(ExitCode::Success)
-    })
+        Some(_) | None => Ok(tasks),
+    }
+}
+
+/// Prints the output of a master's tasks, in order.
+async fn print_tasks(
+    client: &Client,
+    tasks: &TaskSet,
+    source: &OutputSource,
+    args: &LogsArgs,
+    missing: &mut MissingOutput,
+) -> Result<(), CommandError> {
+    let states = client.task_states(tasks).await?;
+    let mut records = RecordedTasks::open(client.master_id())?;
+    let mut unfinished = TaskSet::default();
+    for entry in states {
+        for task in tasks_of(entry.range) {
+            let mut reader = OutputReader {
+                client,
+                records: &mut records,
+                outcomes: None,
+                task,
+                source: source.clone(),
+                attempt_no: None,
+                printed_bytes: 0,
+                has_file_shrunk: false,
+                has_checkpoints: false,
+            };
+            let printed = if entry.state == KnownState::Open {
+                reader.read(args.follow).await
+            } else if entry.is_undelivered {
+                reader.print_rest().await
+            } else {
+                reader.print_delivered()
+            };
+            if entry.state == KnownState::Open && !args.follow && printed.is_ok() {
+                unfinished.insert(task);
+            }
+            missing.add(task, printed)?;
+        }
+    }
+    if !unfinished.is_empty() && tasks.len() > 1 {
+        let tasks = unfinished.describe();
+        eprintln!(
+            " {tasks}: still running, so the output may be incomplete; --follow waits for it"
+        );
+    }
+    Ok(())
+}
+
+/// The tasks that have no output to show, by the reason.
+#[derive(Default)]
+struct MissingOutput(BTreeMap<String, TaskSet>);
+
+impl MissingOutput {
+    /// Notes a task whose output could not be `printed`, so that the other tasks are still printed.
+    /// Passes on all other errors.
+    fn add(&mut self, task: TaskId, printed: Result<(), CommandError>) -> Result<(), CommandError> {
+        let Err(error) = printed else {
+            return Ok(());
+        };
+        let cause: &(dyn Error + 'static) = &*error;
+        let Some(NoOutput { why, .. }) = cause.downcast_ref() else {
+            return Err(error);
+        };
+        self.0.entry(why.clone()).or_default().insert(task);
+        Ok(())
+    }
 }
 
 /// Prints a task's stream from this computer's record of a run, starting at offset `from`. For a
@@ -130,46 +204,49 @@ fn print_recorded(
     entry: &TaskEntry,
     from: u64,
 ) -> Result<(), CommandError> {
-    let no_output = |reason: String| CommandError::from(NoOutput { task, why: reason });
-    let delivered = local_time(entry.delivered_ms);
-    let stream_index = match source {
+    let selected = match source {
         OutputSource::Stdout => 0,
         OutputSource::Stderr => 1,
         OutputSource::File(_) => {
-            return Err(no_output(format!(
-                "its files were delivered on {delivered}; `muster runs {run} --json` lists them"
-            )));
+            let why = format!("the files were delivered; `muster runs {run} --json` lists them");
+            return Err(NoOutput::of(task, &why));
         }
     };
     let Some(location) = &entry.streams else {
         return Ok(());
     };
-    let Some(saved) = location.read(&dirs::state()?) else {
-        return Err(no_output(format!(
-            "its output was delivered on {delivered}, and the copy in the record of run {run} \
-             was removed to free space for later tasks"
-        )));
+    let print_stream = |index: usize, from: u64, out: &mut dyn Write| {
+        let written = location.written[index];
+        if written <= from {
+            return Ok(());
+        }
+        let Some(mut stream) = location.locate(&dirs::state()?, index) else {
+            let why = format!("the result was delivered, and run {run} no longer has its copy");
+            return Err(NoOutput::of(task, &why));
+        };
+        let stored = stream.range.end - stream.range.start;
+        let first_stored = written.saturating_sub(stored);
+        if first_stored > from {
+            eprintln!(
+                "muster: {task} wrote {written} bytes; the record of run {run} has only the last \
+                 {stored} bytes"
+            );
+        }
+        stream.range.start += from.saturating_sub(first_stored);
+        let mut file = stream.open().map_err(|source| FileError::new(&stream.path, source))?;
+        Ok(io::copy(&mut file, out).and_then(|_| out.flush()).map_err(FileError::of_stdout)?)
     };
-    // `saved` holds the last bytes of standard output and standard error, in that order.
-    let failure_stderr = Some(&saved[1]).filter(|_| stream_index == 0 && entry.failure.is_some());
-    let saved = &saved[stream_index];
-    let total_bytes = location.written[stream_index];
-    let first_saved_offset = total_bytes - saved.len() as u64;
-    if first_saved_offset > from {
-        eprintln!(
-            "muster: {task} wrote {total_bytes} bytes; the record of run {run} has only the last {} \
-             bytes",
-            saved.len()
-        );
+    print_stream(selected, from, &mut io::stdout().lock())?;
+    if selected == 0 && entry.failure.is_some() {
+        print_stream(1, 0, &mut io::stderr())?;
     }
-    print(saved.get(from.saturating_sub(first_saved_offset) as usize..).unwrap_or_default())?;
-    failure_stderr
-        .map_or(Ok(()), |bytes| Ok(io::stderr().write_all(bytes).map_err(FileError::of_stdout)?))
+    Ok(())
 }
 
 /// Prints a stream or file of one task, from its beginning to its end.
 struct OutputReader<'a> {
     client: &'a Client,
+    records: &'a mut RecordedTasks,
     /// The subscription to the task's outcome.
     outcomes: Option<OutcomeStream>,
     task: TaskId,
@@ -194,7 +271,19 @@ enum Progress {
 }
 
 impl OutputReader<'_> {
+    /// Prints what an unfinished task has written. With `follow`, continues until the task ends.
     async fn read(&mut self, follow: bool) -> Result<(), CommandError> {
+        let task = self.task;
+        if follow {
+            let note_checkpoints = |record: &TaskRecord| {
+                self.has_checkpoints = record.has_checkpoints;
+                Ok(())
+            };
+            TaskFilter::of(vec![(task, task)]).for_each(self.client, note_checkpoints).await?;
+            // Subscribe to the outcome before reading, because the master drops an outcome once the
+            // submitter has collected it.
+            self.outcomes = Some(self.client.follow(task).await?);
+        }
         loop {
             let response =
                 self.client.read_output(self.task, self.source.clone(), self.printed_bytes);
@@ -206,19 +295,17 @@ impl OutputReader<'_> {
                 },
                 Err(OutputUnavailable::Ended) => return self.print_rest().await,
                 Err(OutputUnavailable::Unknown) => {
-                    return Err(self.no_output("it was never submitted"));
+                    return Err(NoOutput::of(self.task, "never submitted"));
                 }
                 Err(OutputUnavailable::Waiting | OutputUnavailable::NoFile) if follow => {}
                 Err(OutputUnavailable::Waiting) => {
-                    return Err(
-                        self.no_output("it has not started yet; add --follow to wait for it")
-                    );
+                    return Err(NoOutput::of(self.task, "not started yet; add --follow to wait"));
                 }
                 Err(OutputUnavailable::NoFile) => {
-                    return Err(self.no_output(&format!(
-                        "its sandbox has no readable {}",
-                        self.source_name()
-                    )));
+                    return Err(NoOutput::of(
+                        self.task,
+                        &format!("the sandbox has no readable {}", self.source_name()),
+                    ));
                 }
             }
             sleep(POLL_INTERVAL).await;
@@ -266,32 +353,53 @@ impl OutputReader<'_> {
     /// Prints the remaining output of a finished task, without marking its outcome as delivered.
     async fn print_rest(&mut self) -> Result<(), CommandError> {
         let Some(outcome) = self.outcome().await? else {
-            let records = RecordedTasks::open(self.client.master_id())?;
-            return match records.find_end(&self.client.known_numbering(), self.task)? {
-                Some((run, entry)) => print_recorded(self.task, &self.source, run, &entry, self.printed_bytes),
-                None => Err(self.no_output(
-                    "its result was delivered to a library client or another computer, or discarded",
-                )),
-            };
+            return self.print_delivered();
         };
         let OutcomeKind::Ran { attempt_no, ran } = &outcome.kind else {
-            return Err(self.no_output(
-                "it was cancelled or given up before a worker returned any output; `muster explain` \
+            return Err(NoOutput::of(
+                self.task,
+                "cancelled or given up before a worker returned any output; `muster explain` \
                  shows why",
             ));
         };
         self.switch_attempt(*attempt_no);
-        let Some(output) = self.complete_output(ran) else {
-            return Err(self.no_output(&format!(
-                "it has ended without returning the {}; only files that --output names are kept",
-                self.source_name()
-            )));
+        let output = match &self.source {
+            OutputSource::Stdout => Some(CompleteOutput::of(&ran.stdout)),
+            OutputSource::Stderr => Some(CompleteOutput::of(&ran.stderr)),
+            OutputSource::File(name) => {
+                let output = ran.outputs.iter().find(|output| output.name == *name);
+                output.map(|output| CompleteOutput::File(output.file))
+            }
+        };
+        let Some(output) = output else {
+            return Err(NoOutput::of(
+                self.task,
+                &format!(
+                    "ended without returning the {}; only files that --output names are kept",
+                    self.source_name()
+                ),
+            ));
         };
         self.print_complete(output, self.printed_bytes, io::stdout()).await?;
         if ran.result.is_err() && self.source == OutputSource::Stdout {
             self.print_complete(CompleteOutput::of(&ran.stderr), 0, io::stderr()).await?;
         }
         Ok(())
+    }
+
+    /// Prints the remaining output of a task whose outcome the master no longer has.
+    fn print_delivered(&mut self) -> Result<(), CommandError> {
+        let task = self.task;
+        match self.records.find_end(&self.client.known_numbering(), task)? {
+            Some((run, entry)) => {
+                print_recorded(task, &self.source, run, &entry, self.printed_bytes)
+            }
+            None => Err(NoOutput::of(
+                task,
+                "never started, or the result was delivered to a library client or another \
+                 computer, or discarded",
+            )),
+        }
     }
 
     async fn outcome(&mut self) -> Result<Option<Outcome>, CommandError> {
@@ -305,17 +413,6 @@ impl OutputReader<'_> {
             }
         }
         Ok(None)
-    }
-
-    fn complete_output<'r>(&self, ran: &'r RunResult) -> Option<CompleteOutput<'r>> {
-        match &self.source {
-            OutputSource::Stdout => Some(CompleteOutput::of(&ran.stdout)),
-            OutputSource::Stderr => Some(CompleteOutput::of(&ran.stderr)),
-            OutputSource::File(name) => {
-                let output = ran.outputs.iter().find(|output| output.name == *name);
-                output.map(|output| CompleteOutput::File(output.file))
-            }
-        }
     }
 
     /// Prints an output from offset `from`, downloading it from the master unless it is inline.
@@ -357,31 +454,26 @@ impl OutputReader<'_> {
             OutputSource::File(name) => format!("file {}", escape_control(name.as_str())),
         }
     }
-
-    fn no_output(&self, reason: &str) -> CommandError {
-        NoOutput { task: self.task, why: reason.to_owned() }.into()
-    }
 }
 
-/// The output of a task cannot be shown.
+/// The output of tasks cannot be shown.
 #[derive(Debug, thiserror::Error)]
-#[error("{task} has no output to show: {why}")]
+#[error("no output to show for {}: {why}", tasks.describe())]
 struct NoOutput {
-    task: TaskId,
+    tasks: TaskSet,
     why: String,
+}
+
+impl NoOutput {
+    fn of(task: TaskId, why: &str) -> CommandError {
+        NoOutput { tasks: TaskSet::of([task]), why: why.to_owned() }.into()
+    }
 }
 
 impl Diagnostic for NoOutput {
     fn code(&self) -> &'static str {
         "MU0313"
     }
-}
-
-/// Returns whether `error` was caused by writing to a closed pipe.
-fn is_broken_pipe(error: &CommandError) -> bool {
-    let error: &(dyn Error + 'static) = &**error;
-    let file = error.downcast_ref::<FileError>();
-    file.is_some_and(|error| error.source.kind() == io::ErrorKind::BrokenPipe)
 }
 
 /// Where a finished task's complete output is stored.

@@ -47,7 +47,6 @@ class PlannedMap:
     def notes(self) -> list[str]: ...
 
 class Outcome:
-    cut_streams: tuple[bool, bool]
     ran_in_bash: bool
     number: int
     task: int

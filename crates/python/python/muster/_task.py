@@ -435,23 +435,17 @@ class Result:
     @property
     def stdout(self) -> str:
         """The program's complete standard output, as text."""
-        return self._stream(0).decode(errors="replace")
+        return self._outcome.stdout.decode(errors="replace")
 
     @property
     def stderr(self) -> str:
         """The program's complete standard error, as text."""
-        return self._stream(1).decode(errors="replace")
+        return self._outcome.stderr.decode(errors="replace")
 
     @property
     def stdout_bytes(self) -> bytes:
         """The program's standard output, as raw bytes."""
-        return self._stream(0)
-
-    def _stream(self, index: int) -> bytes:
-        if getattr(self._outcome, "cut_streams", (False, False))[index]:
-            message = "the record of a resumed task has at most the last 64 KiB of what it printed; write longer output to a file"
-            warnings.warn(message, stacklevel=3)
-        return self._outcome.stderr if index else self._outcome.stdout
+        return self._outcome.stdout
 
     @property
     def tag(self) -> Any:
@@ -541,7 +535,7 @@ class Result:
 #: The fields of an outcome.
 _RECORDED = (
     "number", "task", "kind", "code", "error", "worker", "site", "attempts", "seconds", "cpu_seconds", "rss_bytes", "submitted_ms",
-    "finished_ms", "outputs", "staying", "stored", "missing", "note", "stdout", "stderr", "cut_streams",
+    "finished_ms", "outputs", "staying", "stored", "missing", "note", "stdout", "stderr",
 )  # fmt: skip
 
 

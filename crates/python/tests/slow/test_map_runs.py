@@ -54,10 +54,11 @@ def test_bytes_and_predecessors_count_as_inputs(federation):
     assert [steps(b"a"), steps(b"a"), steps(b"b")] == [([True] * 4, "a"), ([False] * 4, "a"), ([True] * 4, "b")]
 
 
-def test_incomplete_output_of_a_kept_task_gives_a_warning(federation):
-    first, kept = (federation.map("seq 100000", resume=True).check()[0] for _ in range(2))
-    with pytest.warns(UserWarning, match="64 KiB"):
-        assert kept.stdout == first.stdout[-65536:]
+@pytest.mark.filterwarnings("error::UserWarning")
+def test_a_kept_task_has_its_whole_output(federation):
+    first, kept = (federation.map("seq 100000; seq 50000 >&2", resume=True).check()[0] for _ in range(2))
+    assert have_run([first, kept]) == [True, False]
+    assert (kept.stdout, kept.stderr) == (first.stdout, first.stderr)
 
 
 @pytest.mark.parametrize("rescue", ["wait", "resume"])

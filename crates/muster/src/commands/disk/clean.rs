@@ -67,6 +67,7 @@ fn clean_place(place: &DiskPlace) -> io::Result<Option<PathBuf>> {
         | DiskPurpose::KeptRuns
         | DiskPurpose::UnplacedResults
         | DiskPurpose::UnclaimedFiles
+        | DiskPurpose::PrintedOutput
         | DiskPurpose::Records => return Ok(None),
     };
     match DirLock::acquire(&lock_dir) {

@@ -11,6 +11,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::peer::Role;
 use muster_store::entries;
 use muster_study::dirs;
+use muster_study::stream_store::PRINTED_DIR;
 use muster_transport::identity::Credentials;
 use serde::Serialize;
 
@@ -40,6 +41,7 @@ pub enum DiskPurpose {
     FailedTasks,
     UnplacedResults,
     UnclaimedFiles,
+    PrintedOutput,
     Records,
 }
 
@@ -58,6 +60,7 @@ impl DiskPurpose {
             DiskPurpose::FailedTasks => "sandboxes kept by --keep-failed",
             DiskPurpose::UnplacedResults => "results that could not be saved",
             DiskPurpose::UnclaimedFiles => "files of a moved or deleted daemon",
+            DiskPurpose::PrintedOutput => "what tasks have printed",
             DiskPurpose::Records => "records and settings",
         }
     }
@@ -118,6 +121,7 @@ impl Places {
             ("kept", DiskPurpose::KeptRuns),
             (KEPT_SANDBOXES, DiskPurpose::FailedTasks),
             ("results", DiskPurpose::UnplacedResults),
+            (PRINTED_DIR, DiskPurpose::PrintedOutput),
         ] {
             self.add(purpose, &root.join(name));
         }

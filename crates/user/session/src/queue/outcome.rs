@@ -75,9 +75,6 @@ pub struct DownloadedFiles {
     pub packed_entries: Vec<RelPath>,
     pub stdout: StreamContents,
     pub stderr: StreamContents,
-    /// Whether `[stdout, stderr]` are truncated, which can happen if they were restored from a run
-    /// record.
-    pub truncated_streams: [bool; 2],
     /// The outputs that could not have their names. `outputs` has their actual paths.
     pub renamed: Vec<RenamedResult>,
     /// The download error, if any.
@@ -189,12 +186,22 @@ impl EndedTask {
         task.usage.rss_bytes_max = entry.memory_bytes;
         let files = &mut task.downloaded;
         if let Some(location) = &entry.streams {
-            let streams =
-                dirs::state().ok().and_then(|state| location.read(&state)).unwrap_or_default();
-            // Index 0 is stdout, and 1 is stderr. The record may hold less than the task wrote.
-            files.truncated_streams =
-                [0, 1].map(|index| (streams[index].len() as u64) < location.written[index]);
-            [files.stdout, files.stderr] = streams.map(StreamContents::Memory);
+            let state = dirs::state().unwrap_or_default();
+            for (index, contents) in [&mut files.stdout, &mut files.stderr].into_iter().enumerate()
+            {
+                let stored = location.locate(&state, index);
+                let bytes =
+                    stored.as_ref().map_or(0, |stored| stored.range.end - stored.range.start);
+                // The file was deleted, or an earlier release stored only a tail.
+                if bytes < location.written[index] {
+                    task.warning.get_or_insert_with(|| {
+                        "what it printed in the earlier run is no longer stored in full; run it \
+                         without a resume to get the whole text"
+                            .to_owned()
+                    });
+                }
+                *contents = stored.map(StreamContents::Stored).unwrap_or_default();
+            }
         }
         // Pairs of output name and local path. The empty name stands for the task's whole
         // directory, whose files go to the output directory `planned.place`.

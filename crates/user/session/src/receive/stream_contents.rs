@@ -8,9 +8,11 @@ use std::io::{self, Write};
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
+use muster_study::stream_store::StoredStream;
+
 use spool::SpooledStream;
 
-/// A task's captured standard output or error. Dropping the value removes any backing file.
+/// A task's captured standard output or error. Dropping the value removes any temporary file.
 #[derive(Debug)]
 pub enum StreamContents {
     /// A short stream, in memory.
@@ -19,6 +21,8 @@ pub enum StreamContents {
     File(PathBuf),
     /// A long stream, in the spool: an anonymous temporary file that many streams share.
     Spooled(SpooledStream),
+    /// A stream that is kept with the record of an earlier run.
+    Stored(StoredStream),
 }
 
 impl Default for StreamContents {
@@ -57,7 +61,9 @@ impl StreamContents {
     pub fn last_byte(&self) -> Option<u8> {
         match self {
             StreamContents::Memory(bytes) => bytes.last().copied(),
-            StreamContents::File(_) | StreamContents::Spooled(_) => Some(b'\n'),
+            StreamContents::File(_) | StreamContents::Spooled(_) | StreamContents::Stored(_) => {
+                Some(b'\n')
+            }
         }
     }
 
@@ -70,27 +76,27 @@ impl StreamContents {
             StreamContents::Memory(bytes) => sink.write_all(bytes),
             StreamContents::File(path) => io::copy(&mut File::open(path)?, sink).map(|_| ()),
             StreamContents::Spooled(stream) => stream.write_to(sink),
+            StreamContents::Stored(stream) => io::copy(&mut stream.open()?, sink).map(|_| ()),
         }
     }
 
-    /// Returns up to the last `bytes_max` bytes, and the stream's total length.
+    /// Returns up to the last `bytes_max` bytes.
     ///
     /// # Errors
     /// Fails if the file cannot be read.
-    pub fn read_end(&self, bytes_max: u64) -> io::Result<(Vec<u8>, u64)> {
+    pub fn read_end(&self, bytes_max: u64) -> io::Result<Vec<u8>> {
         let tail_of = |contents: &[u8]| {
-            let start = contents.len().saturating_sub(bytes_max as usize);
-            (contents[start..].to_vec(), contents.len() as u64)
+            contents[contents.len().saturating_sub(bytes_max as usize)..].to_vec()
         };
         match self {
             StreamContents::Memory(bytes) => Ok(tail_of(bytes)),
-            StreamContents::Spooled(stream) => Ok(tail_of(&stream.read()?)),
+            StreamContents::Spooled(_) | StreamContents::Stored(_) => Ok(tail_of(&self.read()?)),
             StreamContents::File(path) => {
                 let file = File::open(path)?;
                 let length = file.metadata()?.len();
                 let mut tail = vec![0; length.min(bytes_max) as usize];
                 file.read_exact_at(&mut tail, length.saturating_sub(bytes_max))?;
-                Ok((tail, length))
+                Ok(tail)
             }
         }
     }
@@ -100,10 +106,15 @@ impl StreamContents {
     /// # Errors
     /// Fails if the file cannot be read.
     pub fn read(&self) -> io::Result<Vec<u8>> {
-        match self {
-            StreamContents::Memory(bytes) => Ok(bytes.clone()),
-            StreamContents::File(path) => fs::read(path),
-            StreamContents::Spooled(stream) => stream.read(),
-        }
+        let bytes = match self {
+            StreamContents::Memory(bytes) => return Ok(bytes.clone()),
+            StreamContents::File(path) => return fs::read(path),
+            StreamContents::Spooled(stream) => stream.bytes,
+            StreamContents::Stored(stream) => stream.range.end - stream.range.start,
+        };
+        let mut contents = Vec::new();
+        contents.try_reserve_exact(bytes as usize)?;
+        self.write_to(&mut contents)?;
+        Ok(contents)
     }
 }

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::fs::File;
+use std::io::Write as _;
 use std::path::PathBuf;
 
 use muster_host::clock::wall_ms;
@@ -13,7 +15,7 @@ use muster_proto::text::shell::quote_line;
 use muster_study::records::recorded_tasks::RecordedTasks;
 use muster_study::records::run_record::{KeptOutputs, RecordWriter, RunEntry, TaskEntry};
 use muster_study::records::submitted_tasks::RunPart;
-use muster_study::stream_store::{STREAM_BYTES_MAX, StreamWriter};
+use muster_study::stream_store::{Retention, StreamPlace, StreamWriter, TAIL_BYTES_MAX};
 
 use super::DeliveredTask;
 use super::final_scan::{FinalScan, RunEnd};
@@ -25,8 +27,9 @@ use crate::receive::download::TaskStreams;
 /// Collects task outcomes, and writes them in batches.
 pub(super) struct EndRecorder {
     pub records: RecordedTasks,
-    /// The store for tasks' stdout and stderr. `None` after a write has failed.
-    streams: Option<StreamWriter>,
+    /// The store for tasks' stdout and stderr.
+    streams: StreamWriter,
+    has_stream_failed: bool,
     /// The outcomes that have not been written yet, grouped by run.
     pending: BTreeMap<RunPart, Vec<PendingOutcome>>,
     /// The open records, by run number.
@@ -51,7 +54,8 @@ struct PendingOutcome {
 impl EndRecorder {
     pub fn new(records: RecordedTasks) -> EndRecorder {
         EndRecorder {
-            streams: Some(StreamWriter::new(records.state())),
+            streams: StreamWriter::new(records.state()),
+            has_stream_failed: false,
             records,
             pending: BTreeMap::new(),
             writers: BTreeMap::new(),
@@ -99,22 +103,12 @@ impl EndRecorder {
             kept: unwritten.map(Box::new),
             ..TaskEntry::default()
         };
-        let add_streams = |store: &mut StreamWriter| {
-            let stdout = streams.stdout.read_end(STREAM_BYTES_MAX)?;
-            store.add([stdout, streams.stderr.read_end(STREAM_BYTES_MAX)?], entry.failure.is_none())
-        };
-        match self.streams.as_mut().map(add_streams) {
-            Some(Ok(location)) => entry.streams = location,
-            Some(Err(error)) => {
-                self.warnings.push(format!(
-                    "the standard output and error of tasks cannot be saved for `muster logs`: {error}"
-                ));
-                self.streams = None;
-            }
-            None => {}
-        }
         let mut has_started = !files.is_empty();
         if let OutcomeKind::Ran { ran: run_result, .. } = &outcome.kind {
+            let written = [run_result.stdout.bytes, run_result.stderr.bytes];
+            if written != [0, 0] || streams.stderr.last_byte().is_some() {
+                entry.streams = Some(self.store_streams(run.run, &entry, streams, written));
+            }
             let measured = &run_result.measured;
             has_started |= measured.wall.0 > 0;
             entry.worker.clone_from(&run_result.worker);
@@ -135,6 +129,39 @@ impl EndRecorder {
             has_started,
             chosen_dir,
         });
+    }
+
+    /// Stores the streams of a task that has `written` these numbers of bytes. After an error, the
+    /// returned location still has these numbers, so that readers can tell that output is missing.
+    fn store_streams(
+        &mut self,
+        run: u64,
+        entry: &TaskEntry,
+        streams: &TaskStreams,
+        written: [u64; 2],
+    ) -> StreamPlace {
+        // A local `muster run` has given the whole output to the user already.
+        let start = self.records.start_of(run).ok().flatten();
+        let retention = if start.is_none_or(|start| start.master.is_empty() && !start.is_map()) {
+            Retention::Tail { has_succeeded: entry.failure.is_none() }
+        } else {
+            Retention::Whole { run }
+        };
+        let contents = [&streams.stdout, &streams.stderr];
+        let copy = |index: usize, file: &mut File| match retention {
+            Retention::Whole { .. } => contents[index].write_to(file),
+            Retention::Tail { .. } => file.write_all(&contents[index].read_end(TAIL_BYTES_MAX)?),
+        };
+        self.streams.add(retention, written, copy).unwrap_or_else(|error| {
+            if !std::mem::replace(&mut self.has_stream_failed, true) {
+                self.warnings.push(format!(
+                    "the standard output and error of tasks cannot be saved for `muster logs`: {error}"
+                ));
+            }
+            let mut missing = StreamPlace::default();
+            missing.written = written;
+            missing
+        })
     }
 
     pub fn has_pending(&self) -> bool {

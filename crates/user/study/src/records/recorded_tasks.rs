@@ -199,21 +199,23 @@ impl RecordedTasks {
         }))
     }
 
-    /// Returns the run number and recorded outcome of one task, without caching the run.
+    /// Returns the run number and recorded outcome of one task. Also finds an outcome that another
+    /// command has recorded since the run was loaded.
     pub fn find_end(
-        &self,
+        &mut self,
         numbering: &Numbering,
         task: TaskId,
     ) -> Result<Option<(u64, TaskEntry)>, FileError> {
         let Some((part, number)) = self.submitted.place_in_run(numbering, task) else {
             return Ok(None);
         };
-        let Some(mut record) = RunRecord::open(&self.state, part.run)? else {
-            return Ok(None);
-        };
-        let mut outcomes =
-            record.read_ended_tasks(&|end| (end.number, end.task) == (number, task))?;
-        Ok(outcomes.pop().map(|end| (part.run, end)))
+        if let Some(Some(run)) = self.runs.get_mut(&part.run)
+            && run.end_lines(number).all(|line| line.task != task)
+        {
+            run.read_new_entries()?;
+        }
+        let found = self.find_at((part, number), task)?;
+        Ok(found.and_then(|found| Some((part.run, found.end?.clone()))))
     }
 
     /// Returns a run if it has already been loaded.

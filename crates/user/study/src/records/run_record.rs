@@ -382,7 +382,7 @@ pub struct TaskEntry {
     pub cpu_ms: u64,
     /// Peak memory usage.
     pub memory_bytes: u64,
-    /// Where the tails of standard output and error are stored; `None` if both are empty.
+    /// Where standard output and error are stored; `None` if both are empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub streams: Option<StreamPlace>,
     /// When the task ended by the worker's clock, in milliseconds since 1970.
@@ -601,9 +601,9 @@ pub(super) fn numbered_entries(dir: &Path) -> Vec<u64> {
     numbers
 }
 
-/// Removes expired records, oldest first. Stops at the first unexpired record, so that a task's
-/// newer outcome is never deleted while an older one remains. The modification time of `newest`,
-/// the record that was just created, serves as the current time.
+/// Removes expired records and what their tasks printed, oldest first. Stops at the first unexpired
+/// record, so that a task's newer outcome is never deleted while an older one remains. The
+/// modification time of `newest`, the record that was just created, serves as the current time.
 fn remove_expired(state_dir: &Path, numbers: &[u64], newest: &File) {
     let modified = |file: &File| file.metadata().and_then(|metadata| metadata.modified()).ok();
     let is_expired = |number: &u64| {
@@ -612,7 +612,17 @@ fn remove_expired(state_dir: &Path, numbers: &[u64], newest: &File) {
             .is_ok_and(|file| age(&file) > Some(RECORD_LIFETIME) && file.try_lock_shared().is_ok())
     };
     for number in numbers.iter().copied().take_while(is_expired) {
-        if let Ok(Some(record)) = RunRecord::open(state_dir, number) {
+        if let Ok(Some(mut record)) = RunRecord::open(state_dir, number) {
+            let mut segments = BTreeSet::new();
+            let mut add_segment = |_, entry| {
+                if let RunEntry::Task(task_entry) = entry {
+                    segments.extend(task_entry.streams.and_then(|streams| streams.path));
+                }
+            };
+            record.read_entries(&mut add_segment).ok();
+            for segment in segments {
+                drop(fs::remove_file(state_dir.join(local_path(&segment))));
+            }
             run_index::remove(state_dir, &record.start.directory, number);
         }
         snapshots::remove(state_dir, number);

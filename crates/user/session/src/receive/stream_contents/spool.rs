@@ -18,7 +18,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 pub struct SpooledStream {
     spool: Arc<Spool>,
     offset: u64,
-    bytes: u64,
+    pub(super) bytes: u64,
     /// The value of [`FORKS`] when the stream was written.
     forks: u64,
 }
@@ -53,13 +53,6 @@ impl SpooledStream {
             self.spool.file.read_exact_at(chunk, offset)?;
             sink.write_all(chunk)
         })
-    }
-
-    pub(super) fn read(&self) -> io::Result<Vec<u8>> {
-        let mut contents = Vec::new();
-        contents.try_reserve_exact(self.bytes as usize)?;
-        self.write_to(&mut contents)?;
-        Ok(contents)
     }
 
     /// Calls `copy` with a buffer and a file offset for each chunk of the range.
