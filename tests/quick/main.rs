@@ -11,6 +11,7 @@ mod other_release;
 mod overwrite_rules;
 mod printed_output;
 mod private_state;
+mod records;
 mod refused_syntax;
 mod reports;
 mod result_origins;

@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::args::{MasterAddressArgs, RunName};
-use crate::output::{local_time, print, shell_quote};
+use crate::output::{local_time, print, print_error, shell_quote};
 use crate::runtime::runtime;
 
 /// List the runs started on this computer with `muster run` or `muster submit`, or show one run's
@@ -113,30 +113,41 @@ fn list(reader: &mut StudyReader, args: &RunsArgs) -> Result<ExitCode, CommandEr
     let state = dirs::state()?;
     let mut places = Vec::new();
     let mut lines = BTreeMap::new();
+    let mut errors = BTreeMap::new();
+    let mut note_error = |error: CommandError| drop(errors.insert(error.to_string(), error));
     for number in run_numbers(&state) {
-        let start = RunRecord::open(&state, number)?.map(|record| record.start);
-        places.extend(start.map(|start| (start.directory, start.master)));
+        match RunRecord::open(&state, number) {
+            Ok(record) => {
+                places.extend(record.map(|record| (record.start.directory, record.start.master)))
+            }
+            Err(error) => note_error(error.into()),
+        }
     }
     places.sort();
     places.dedup();
     for (directory, master) in places {
-        let study = reader.read(&directory, &master)?;
+        let Ok(study) = reader.read(&directory, &master).map_err(&mut note_error) else {
+            continue;
+        };
         for summary in RunSummary::of_study(&study) {
             if summary.run.start.master == master {
                 lines.insert(summary.run.number, (summary.to_json(), summary.to_cells()));
             }
         }
     }
+    errors.values().for_each(|error| print_error(&**error));
+    let exit = if errors.is_empty() { ExitCode::Success } else { ExitCode::Failed };
     if args.json {
         let runs = Vec::from_iter(lines.into_values().map(|(json, _)| json));
-        return print(&format!("{}\n", json!({ "schema": "muster.runs/1", "runs": runs })));
+        return print(&format!("{}\n", json!({ "schema": "muster.runs/1", "runs": runs })))
+            .and(Ok(exit));
     }
     let mut table = TextTable::new([Right, Left, Left, Right, Right, Right, Left, Left]);
     table.row([&"run", &"started", &"state", &"tasks", &"ok", &"failed", &"directory", &"command"]);
     for (_, cells) in lines.values() {
         table.row(cells.each_ref().map(|cell| cell as &dyn std::fmt::Display));
     }
-    print(&table.to_string())
+    print(&table.to_string()).and(Ok(exit))
 }
 
 fn show(summary: &RunSummary<'_>, args: &RunsArgs) -> Result<ExitCode, CommandError> {

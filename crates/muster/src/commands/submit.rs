@@ -11,6 +11,7 @@ use muster_proto::wire::QueueSize;
 use muster_session::Client;
 use muster_session::FileError;
 use muster_session::run::{LoggedEnds, RunPlan};
+use muster_study::records::submitted_tasks::sync_runs;
 use serde_json::json;
 
 use crate::args::failure_limit::HaltCondition;
@@ -108,7 +109,8 @@ async fn send(
         let task = on_done.submit(client, waiter.run.number(), &ranges).await?;
         eprintln!(" task {} runs the --on-done command when the other tasks have ended", task.0);
     }
-    submitted?;
+    let synced = sync_runs(client.master_id(), waiter.run.number());
+    submitted.and(synced)?;
     if !args.wait {
         return Ok(waiter.printer.exit_code());
     }

@@ -1,10 +1,11 @@
 //! The file format of the records that commands keep of their runs: append-only JSON lines.
 //!
 //! Several commands may append to one file. A reader skips a line that was truncated by a crash, or
-//! whose type was introduced by a later release.
+//! whose type was introduced by a later release. Each write begins with a newline, so that a
+//! truncated line does not damage the next one.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, BufRead as _, BufReader, Seek as _, SeekFrom, Write as _};
+use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -14,8 +15,8 @@ use serde::de::DeserializeOwned;
 
 use crate::dirs;
 
-/// Opens a file for appending, readable only by the user. Writes a newline first, in case a crash
-/// left an incomplete line.
+/// Opens a file for appending, readable only by the user. Writes a newline first, so that a file
+/// that is created here is never empty.
 pub(super) fn open_for_append(path: &Path) -> Result<File, FileError> {
     let open = || {
         dirs::create_private(path.parent().unwrap_or(path))?;
@@ -28,7 +29,10 @@ pub(super) fn open_for_append(path: &Path) -> Result<File, FileError> {
 
 /// Appends lines with one write.
 pub(super) fn append(file: &File, path: &Path, lines: &[impl Serialize]) -> Result<(), FileError> {
-    let mut bytes = Vec::new();
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let mut bytes = vec![b'\n'];
     let encoded = lines.iter().try_for_each(|line| {
         serde_json::to_writer(&mut bytes, line)?;
         bytes.write_all(b"\n")
@@ -38,7 +42,7 @@ pub(super) fn append(file: &File, path: &Path, lines: &[impl Serialize]) -> Resu
 
 /// Appends bytes. On NFS, holds a lock until the data is synced. An NFS client appends at the last
 /// file size that it saw, so without the lock two hosts could overwrite each other's lines.
-fn write_at_end(mut file: &File, bytes: &[u8]) -> io::Result<()> {
+pub(super) fn write_at_end(mut file: &File, bytes: &[u8]) -> io::Result<()> {
     let is_on_nfs =
         rustix::fs::fstatfs(file).is_ok_and(|stat| stat.f_type == rustix::fs::NFS_SUPER_MAGIC);
     // Continue without the lock if the server has no locking. The write is then still safe on a
@@ -54,11 +58,19 @@ fn write_at_end(mut file: &File, bytes: &[u8]) -> io::Result<()> {
     }
 }
 
+/// What a reader does with a line that is neither JSON nor the beginning of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OnDamage {
+    Skip,
+    Fail,
+}
+
 /// Visits the complete lines from `offset` on, each with its own offset, and returns the offset
 /// after them. A file that does not exist has no lines.
 pub(super) fn read<T: DeserializeOwned>(
     path: &Path,
     mut offset: u64,
+    on_damage: OnDamage,
     visit: &mut dyn FnMut(u64, T),
 ) -> Result<u64, FileError> {
     let mut read = || {
@@ -66,8 +78,17 @@ pub(super) fn read<T: DeserializeOwned>(
         let mut line = Vec::new();
         reader.seek(SeekFrom::Start(offset))?;
         while reader.read_until(b'\n', &mut line)? > 0 && line.ends_with(b"\n") {
-            if let Ok(entry) = serde_json::from_slice(&line) {
-                visit(offset, entry);
+            if line.len() > 1 {
+                match serde_json::from_slice(&line) {
+                    Ok(entry) => visit(offset, entry),
+                    Err(_) if on_damage == OnDamage::Fail && is_damaged(&line) => {
+                        reader.rewind()?;
+                        let number = reader.take(offset).split(b'\n').count() + 1;
+                        let reason = format!("line {number} is damaged");
+                        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+                    }
+                    Err(_) => {}
+                }
             }
             offset += line.len() as u64;
             line.clear();
@@ -78,6 +99,13 @@ pub(super) fn read<T: DeserializeOwned>(
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(FileError::new(path, error)),
         Ok(()) | Err(_) => Ok(offset),
     }
+}
+
+/// Returns whether a line is neither JSON nor an interrupted write of JSON. After a power cut, such
+/// a write may end with zeros.
+fn is_damaged(line: &[u8]) -> bool {
+    let length = line.iter().rposition(|byte| !b"\0\n".contains(byte)).map_or(0, |last| last + 1);
+    serde_json::from_slice::<serde_json::Value>(&line[..length]).is_err_and(|error| !error.is_eof())
 }
 
 /// Reads single lines by their offsets. Keeps the last file open, and is fastest for ascending

@@ -28,7 +28,9 @@ impl ResultSources {
         let name = short_digest(&text_of(path::absolute(results).unwrap_or_default()));
         let path = dirs::state()?.join(format!("sources/{name:016x}"));
         let mut recorded = BTreeMap::new();
-        lines::read(&path, 0, &mut |_, source: (String, u64)| recorded.extend([source]))?;
+        lines::read(&path, 0, lines::OnDamage::Skip, &mut |_, source: (String, u64)| {
+            recorded.extend([source])
+        })?;
         let current =
             sources.iter().map(|source| (text_of(source), fingerprint::of_path(source))).collect();
         Ok(ResultSources { path, recorded, current })

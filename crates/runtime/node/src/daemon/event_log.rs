@@ -155,11 +155,18 @@ impl EventLog {
         let mut reader = BufReader::new(File::open(&self.path)?);
         let mut line = Vec::new();
         while reader.read_until(b'\n', &mut line)? > 0 {
-            // Stop at the first invalid line, because a host crash may leave garbage at the end of
-            // the file.
-            let Some(parsed) = parse(&line) else { break };
+            // Stop at the garbage that a host crash may leave, so that the journal's replay writes
+            // the remaining lines again.
+            if !line.ends_with(b"\n") || line.contains(&0) {
+                break;
+            }
             let start = self.bytes;
             self.bytes += line.len() as u64;
+            let Some(parsed) = parse(&line) else {
+                tracing::warn!(offset = start, "a line of {FILE_NAME} is unreadable");
+                line.clear();
+                continue;
+            };
             self.begin_record(Lsn(parsed.lsn));
             first_line_ms = first_line_ms.or(parsed.at_ms());
             match (parsed.event.as_str(), parsed.task, parsed.first, parsed.count) {
@@ -423,7 +430,8 @@ impl EventLog {
         writer.flush()
     }
 
-    /// Returns the records of up to `LISTED_MAX` finished tasks with ids in `first..=last`.
+    /// Returns the records of up to `LISTED_MAX` finished tasks with ids in `first..=last`. Skips
+    /// damaged lines, because the journal still has the states of their tasks.
     fn find(&self, first: TaskId, last: TaskId) -> io::Result<BTreeMap<TaskId, TaskRecord>> {
         let read = |line: Range<u64>| {
             let bytes = usize::try_from(line.end - line.start).map_err(io::Error::other)?;
@@ -436,10 +444,22 @@ impl EventLog {
                 }
                 None => self.file.read_exact_at(&mut text, line.start)?,
             }
-            serde_json::from_slice(&text).map_err(io::Error::other)
+            io::Result::Ok(serde_json::from_slice(&text))
         };
-        let positions = self.index.ended(first..=last).take(LISTED_MAX);
-        positions.map(|(task, line)| Ok((task, self.index.fill_in_record(read(line)?)))).collect()
+        let mut records = BTreeMap::new();
+        for (task, line) in self.index.ended(first..=last) {
+            let offset = line.start;
+            match read(line)? {
+                Ok(record) => drop(records.insert(task, self.index.fill_in_record(record))),
+                Err(error) => {
+                    tracing::warn!(%task, offset, %error, "a line of {FILE_NAME} is unreadable");
+                }
+            }
+            if records.len() == LISTED_MAX {
+                break;
+            }
+        }
+        Ok(records)
     }
 }
 
@@ -581,6 +601,21 @@ mod tests {
         assert_eq!(logged_task_ids(&log), [1, 2, 3, 4, 5]);
         let text = fs::read_to_string(path).expect("the log file is readable");
         assert_eq!(text.lines().count(), 5);
+    }
+
+    #[test]
+    fn damaged_line_hides_only_its_own_task() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut log = EventLog::open(dir.path(), BYTES_MAX).expect("the log opens");
+        log.add(&ended_entry(3, 1..4), wall_ms()).expect("the write succeeds");
+        let path = dir.path().join("events.jsonl");
+        let text = fs::read_to_string(&path).expect("the log file is readable");
+
+        fs::write(&path, text.replacen("\n{", "\n#", 1)).expect("the write succeeds");
+
+        assert_eq!(logged_task_ids(&log), [1, 3]);
+        let reopened = EventLog::open(dir.path(), BYTES_MAX).expect("the log opens");
+        assert_eq!(logged_task_ids(&reopened), [1, 3]);
     }
 
     #[test]

@@ -28,7 +28,7 @@ pub async fn complete_index(client: &Client) -> Result<SubmittedTasks, CommandEr
         if let Some((key, run)) = command.key.zip(command.run)
             && seen_keys.insert(key)
             && command.progress == SubmitProgress::Begun
-            && RunRecord::open(&state, run)?.is_some_and(|record| !record.is_running)
+            && matches!(RunRecord::open(&state, run), Ok(Some(record)) if !record.is_running)
             && let Some(submit) = client.submit_by_key(key).await?
         {
             // Pair each task id with its row in the command's argument list. `submit.runs` holds

@@ -187,7 +187,8 @@ impl DeliveryFinder {
             if self.loaded_runs.insert(run)
                 && let Some(record) = self.index.record(run)?
             {
-                self.deliveries.add_record(record)?;
+                // Ignore damage. A file whose delivery is unknown is kept like the user's own.
+                self.deliveries.add_record(record).ok();
             }
         }
         Ok(&self.deliveries)

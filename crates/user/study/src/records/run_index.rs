@@ -43,8 +43,10 @@ impl RunIndex {
         &self,
         directory: &str,
     ) -> impl DoubleEndedIterator<Item = Result<RunRecord, FileError>> {
-        let records =
-            self.runs_of(directory).into_iter().filter_map(|run| self.record(run).transpose());
+        let records = self
+            .runs_of(directory)
+            .into_iter()
+            .filter_map(|run| RunRecord::open(&self.state, run).transpose());
         records.filter(
             move |record| !matches!(record, Ok(record) if record.start.directory != directory),
         )
@@ -60,8 +62,10 @@ impl RunIndex {
         keys.filter(|key| searched.insert(key.clone())).flat_map(|key| self.runs_of(&key)).collect()
     }
 
+    /// Opens the record of a run that may belong to another directory. Returns `None` if it is
+    /// unreadable, because that must not stop the work in this directory.
     pub fn record(&self, run: u64) -> Result<Option<RunRecord>, FileError> {
-        RunRecord::open(&self.state, run)
+        Ok(RunRecord::open(&self.state, run).unwrap_or(None))
     }
 
     fn runs_of(&self, key: &str) -> Vec<u64> {
@@ -105,17 +109,26 @@ fn catch_up(state: &Path) -> Result<(), FileError> {
     let last_indexed = fs::read_to_string(&mark_path).ok().and_then(|text| text.parse().ok());
     let mut new_runs = run_numbers(state);
     new_runs.retain(|run| Some(*run) > last_indexed);
+    let mut may_become_readable = false;
     for &run in &new_runs {
-        if let Some(mut record) = RunRecord::open(state, run)?
+        // An unreadable record fails only the commands that find it in the index.
+        let record = RunRecord::open(state, run).unwrap_or_else(|error| {
+            may_become_readable |= error.source.kind() != io::ErrorKind::InvalidData;
+            None
+        });
+        if let Some(mut record) = record
             && !key_dir(state, &record.start.directory).join(run.to_string()).exists()
         {
             let mut is_outside = false;
-            record.read_entries(&mut |_, entry| is_outside |= reaches_outside(&entry))?;
+            record.read_entries(&mut |_, entry| is_outside |= reaches_outside(&entry)).ok();
             if is_outside {
                 add(state, OUTSIDE_KEY, run)?;
             }
             add(state, &record.start.directory, run)?;
         }
+    }
+    if may_become_readable {
+        return Ok(());
     }
     // Keep the mark below the newest run, because its record may still be discarded and its number
     // reused. If a run reuses the number without writing an index entry, this function

@@ -3,6 +3,8 @@
 //!
 //! A record is a file of JSON lines: first a [`RunStart`], and then one [`RunEntry`] per event. The
 //! writer keeps the file locked, so readers can tell that the run is still in progress.
+//!
+//! An unreadable record is an error, because ignoring it would hide the run's results and failures.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -25,6 +27,7 @@ use crate::dependency::TaskDependency;
 use crate::digest::truncate_digest;
 use crate::file_time::{FileTime, file_system_time, to_ms};
 use crate::fingerprint::{FileSet, Listing, TouchedFile};
+use crate::lines::OnDamage;
 use crate::paths::normalize;
 use crate::records::remembered_submits::SubmitContext;
 use crate::records::run_index;
@@ -465,7 +468,13 @@ impl RecordWriter {
         };
         // Ignore errors. Without file locking, other commands merely see the run as finished.
         writer.file.lock().ok();
-        lines::append(&writer.file, &writer.path, std::slice::from_ref(start))?;
+        let line = serde_json::to_string(start).map_err(io::Error::from);
+        if let Err(source) =
+            line.and_then(|line| lines::write_at_end(&writer.file, (line + "\n").as_bytes()))
+        {
+            writer.discard();
+            return Err(FileError::new(&writer.path, source));
+        }
         run_index::add(state_dir, &start.directory, writer.number)?;
         remove_expired(state_dir, &existing_runs, &writer.file);
         Ok(writer)
@@ -475,6 +484,10 @@ impl RecordWriter {
     /// because each write appends whole lines.
     pub fn reopen(state_dir: &Path, number: u64) -> Result<RecordWriter, FileError> {
         let path = record_path(state_dir, number);
+        if path.metadata().is_ok_and(|metadata| metadata.len() == 0) {
+            // Fail instead of adding a newline, which would make the record look deleted.
+            RunRecord::open(state_dir, number)?;
+        }
         let file = lines::open_for_append(&path)?;
         file.try_lock().ok();
         Ok(RecordWriter::new(state_dir, number, file))
@@ -508,26 +521,41 @@ impl RecordWriter {
 }
 
 impl RunRecord {
-    /// Opens the record of a run. Returns `None` if it does not exist or its first line is
-    /// incomplete.
+    /// Opens the record of a run. Returns `None` if it does not exist, or is still being created.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read, or its first line is missing or damaged.
     pub fn open(state_dir: &Path, number: u64) -> Result<Option<RunRecord>, FileError> {
         let path = record_path(state_dir, number);
-        let to_error = |source| FileError::new(&path, source);
-        let file = match File::open(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            opened => opened.map_err(to_error)?,
-        };
-        let is_running = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
-        let mut reader = BufReader::new(file);
-        let mut line = Vec::new();
-        reader.read_until(b'\n', &mut line).map_err(to_error)?;
-        Ok(serde_json::from_slice(&line).ok().map(|start| RunRecord {
-            number,
-            start,
-            is_running,
-            path,
-            offset: line.len() as u64,
-        }))
+        let to_error = |source| unreadable_error(&path, number, &source);
+        for _ in 0..CREATION_CHECKS_MAX {
+            let file = match File::open(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+                opened => opened.map_err(to_error)?,
+            };
+            let is_running = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+            let mut line = Vec::new();
+            BufReader::new(&file).read_until(b'\n', &mut line).map_err(to_error)?;
+            if let Ok(start) = serde_json::from_slice(&line) {
+                let offset = line.len() as u64;
+                return Ok(Some(RunRecord { number, start, is_running, path, offset }));
+            }
+            let is_complete = line.ends_with(b"\n");
+            // An empty line is left by a command that appends to a deleted record.
+            if line == b"\n" || is_running && !is_complete {
+                return Ok(None);
+            }
+            // The creator of a new file may not have locked it yet.
+            let modified = file.metadata().and_then(|metadata| metadata.modified());
+            let age = modified.map_err(to_error)?.elapsed().unwrap_or_default();
+            if is_complete || age > CREATION_AGE_MAX {
+                break;
+            }
+            drop(file);
+            std::thread::sleep(CREATION_CHECK_INTERVAL);
+        }
+        let reason = "its first line is missing or damaged";
+        Err(to_error(io::Error::new(io::ErrorKind::InvalidData, reason)))
     }
 
     pub fn path(&self) -> &Path {
@@ -545,22 +573,6 @@ impl RunRecord {
         offset.and_then(|offset| file.read_exact_at(&mut tail, offset)).is_ok() && tail == SUCCESS
     }
 
-    /// Returns the finished tasks that satisfy `matches`, in recorded order.
-    pub fn read_ended_tasks(
-        &mut self,
-        matches: &dyn Fn(&TaskEntry) -> bool,
-    ) -> Result<Vec<TaskEntry>, FileError> {
-        let mut task_entries = Vec::new();
-        self.read_entries(&mut |_, entry| {
-            if let RunEntry::Task(task_entry) = entry
-                && matches(&task_entry)
-            {
-                task_entries.push(task_entry);
-            }
-        })?;
-        Ok(task_entries)
-    }
-
     /// Visits the entries that were added since the last call, each with its offset in the file.
     pub fn read_entries(&mut self, visit: &mut dyn FnMut(u64, RunEntry)) -> Result<(), FileError> {
         if self.start.version > RECORD_VERSION {
@@ -570,17 +582,27 @@ impl RunRecord {
             );
             return Err(FileError::new(&self.path, io::Error::other(reason)));
         }
-        self.offset = if self.start.version == RECORD_VERSION {
-            lines::read(&self.path, self.offset, visit)?
+        let end = if self.start.version == RECORD_VERSION {
+            lines::read(&self.path, self.offset, OnDamage::Fail, visit)
         } else {
-            lines::read(&self.path, self.offset, &mut |offset, line| {
+            lines::read(&self.path, self.offset, OnDamage::Fail, &mut |offset, line| {
                 if let Some(entry) = self.start.convert_entry(line) {
                     visit(offset, entry);
                 }
-            })?
+            })
         };
+        self.offset =
+            end.map_err(|error| unreadable_error(&self.path, self.number, &error.source))?;
         Ok(())
     }
+}
+
+fn unreadable_error(path: &Path, number: u64, cause: &io::Error) -> FileError {
+    let message = format!(
+        "the record of run {number} cannot be read: {cause}. Repair the file, or delete it to \
+         forget the run; `muster wait all` then still downloads the run's pending results"
+    );
+    FileError::new(path, io::Error::new(cause.kind(), message))
 }
 
 /// Returns the numbers of the recorded runs, in ascending order.
@@ -588,7 +610,7 @@ pub fn run_numbers(state_dir: &Path) -> Vec<u64> {
     numbered_entries(&state_dir.join(RECORDS_DIR))
 }
 
-fn record_path(state_dir: &Path, number: u64) -> PathBuf {
+pub(super) fn record_path(state_dir: &Path, number: u64) -> PathBuf {
     state_dir.join(RECORDS_DIR).join(number.to_string())
 }
 
@@ -636,6 +658,11 @@ fn remove_expired(state_dir: &Path, numbers: &[u64], newest: &File) {
 pub const RECORD_VERSION: u32 = 1;
 /// The directory of the records, below the state directory.
 pub(super) const RECORDS_DIR: &str = "records";
+/// A reader waits up to 20 × 50 ms for the first line of an unlocked record, unless the file is
+/// older than `CREATION_AGE_MAX`. That age allows for the clock of a file server.
+const CREATION_CHECKS_MAX: u32 = 20;
+const CREATION_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+const CREATION_AGE_MAX: Duration = Duration::from_secs(60);
 /// How long a record is kept after its last entry.
 const RECORD_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -673,5 +700,65 @@ mod tests {
             |number| RunRecord::open(state_dir.path(), number).unwrap().unwrap().has_succeeded();
         assert_eq!([2, 3].map(has_succeeded), [false, true]);
         assert_eq!(run_numbers(state_dir.path()), [2, 3]);
+    }
+
+    #[test]
+    fn expired_record_takes_its_printed_output_along() {
+        let state_dir = tempfile::tempdir().unwrap();
+        let create = || RecordWriter::create(state_dir.path(), &RunStart::default()).unwrap();
+        let segment = state_dir.path().join("segment");
+        fs::write(&segment, "text").unwrap();
+        let mut streams = StreamPlace::default();
+        streams.path = Some("segment".to_owned());
+        let mut first = create();
+        let entry = TaskEntry { streams: Some(streams), ..TaskEntry::default() };
+        first.add(&[RunEntry::Task(entry)]).unwrap();
+        first.file.set_modified(std::time::UNIX_EPOCH).unwrap();
+        drop(first);
+
+        create();
+
+        assert!(!segment.exists());
+    }
+
+    #[test]
+    fn damage_is_an_error_but_an_interrupted_write_is_not() {
+        let state_dir = tempfile::tempdir().unwrap();
+        let writer = RecordWriter::create(state_dir.path(), &RunStart::default()).unwrap();
+        let path = writer.path.clone();
+        drop(writer);
+        let read = |text: &str| {
+            fs::write(&path, text).unwrap();
+            File::open(&path).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+            let mut record = RunRecord::open(state_dir.path(), 1)?.unwrap();
+            record.read_entries(&mut |_, _| {})
+        };
+
+        for (text, reason) in [
+            ("", "first line"),
+            ("{\"vers", "first line"),
+            ("{\"version\":1}\n\ngarbage\n{\"exit\":0}\n", "line 3 is damaged"),
+        ] {
+            let error = read(text).unwrap_err();
+            assert!(error.path == path && error.to_string().contains(reason), "{error}");
+        }
+        read("{\"version\":1}\n{\"task\":{\"num\n{\"exi\0\0\n{\"later\":1}\n").unwrap();
+    }
+
+    #[test]
+    fn record_that_is_being_created_is_no_error() {
+        let state_dir = tempfile::tempdir().unwrap();
+        let state = state_dir.path();
+        std::thread::scope(|scope| {
+            let creator = scope.spawn(|| {
+                for _ in 0..300 {
+                    RecordWriter::create(state, &RunStart::default()).unwrap();
+                }
+            });
+            let mut next = 1;
+            while !creator.is_finished() {
+                next += u64::from(RunRecord::open(state, next).unwrap().is_some());
+            }
+        });
     }
 }

@@ -80,8 +80,11 @@ pub fn mark_reported(state_dir: &Path, part: RunPart, paths: Vec<String>) -> Res
 /// Reads the snapshot of a run. There is none if the tasks got only named files.
 pub fn read_start(state_dir: &Path, part: RunPart) -> Result<Option<Snapshot>, FileError> {
     let mut snapshot = None;
-    lines::read(&path_of(state_dir, part.run), 0, &mut |_,
-                                                        (read_at, line): (
+    lines::read(&path_of(state_dir, part.run), 0, lines::OnDamage::Skip, &mut |_,
+                                                                               (
+        read_at,
+        line,
+    ): (
         Option<FileTime>,
         SnapshotLine,
     )| match line {

@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 use crate::file_time::{FileTime, file_system_time};
 use crate::records::last_submit::LastSubmit;
 use crate::records::last_wait::LastWaits;
-use crate::records::run_record::RECORDS_DIR;
+use crate::records::run_record::{RECORDS_DIR, record_path};
 use crate::{dirs, lines};
 
 pub use history::{SubmitHistory, UnreportedLosses};
@@ -426,8 +426,12 @@ impl SubmittedTasks {
     }
 
     pub fn read_new_lines(&mut self) -> Result<(), FileError> {
-        self.offset =
-            lines::read(&self.path.clone(), self.offset, &mut |_, entry| self.add(entry))?;
+        self.offset = lines::read(
+            &self.path.clone(),
+            self.offset,
+            lines::OnDamage::Skip,
+            &mut |_, entry| self.add(entry),
+        )?;
         Ok(())
     }
 
@@ -506,6 +510,28 @@ pub fn add_to_run(
         .into_iter()
         .map(|(incarnation, rows)| IndexEntry::InRun(incarnation, run, rows));
     append_to_index(numbering.master, &Vec::from_iter(entries))
+}
+
+/// Syncs the records of `runs` and the index that links them to the tasks of `master`, so that they
+/// survive a power cut. A command calls this once, after its last submit.
+///
+/// # Errors
+/// Fails if a write did not reach the disk.
+pub fn sync_runs(
+    master: MasterId,
+    runs: impl IntoIterator<Item = u64>,
+) -> Result<(), CommandError> {
+    let state = dirs::state()?;
+    let records = runs.into_iter().map(|run| record_path(&state, run));
+    // The directories come last, because syncing the files usually leaves nothing to do for them.
+    for path in records.chain([path_of(master)?, state.join(RECORDS_DIR), index_dir()?]) {
+        match File::open(&path).and_then(|file| muster_store::publish::sync(&file)) {
+            // A submit without tasks has no record.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            synced => synced.map_err(|source| FileError::new(&path, source))?,
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn append_to_index(
