@@ -1,4 +1,4 @@
-//! Tests the four overwrite rules of `docs/reference/results.md` with commands.
+//! Tests the four overwrite rules of `docs/tasks/results.md` with commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

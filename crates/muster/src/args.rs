@@ -14,6 +14,7 @@ mod other_people;
 mod place;
 mod planning;
 mod receive;
+mod recorded_command;
 mod recorded_run;
 mod site_grace;
 mod submit;
@@ -40,14 +41,15 @@ pub use muster_proto::task_set::format_ranges;
 pub use muster_session::connect::find_master::RECONNECT_TIMEOUT;
 pub use other_people::confirm_others;
 pub use place::{DebugArgs, PlaceArgs};
-pub use planning::{PlanningArgs, Replay};
+pub use planning::PlanningArgs;
 pub use receive::ReceiveArgs;
+pub use recorded_command::{ParseRecorded, RecordedCommand, parse_recorded};
 pub use recorded_run::{RecordedRunArgs, RunName};
 pub use site_grace::SiteGraceArgs;
 pub use submit::SubmitArgs;
 pub use task_selector::{
     BadSelector, TaskSelector, check_last_submit, check_not_reissued, current_directory,
-    describe_tasks, existing_tasks, read_study,
+    describe_tasks, existing_tasks, is_local_study, read_study,
 };
 pub use tasks::{NoMarker, TaskArgs};
 pub use unread_input::refuse_unread_input;

@@ -113,9 +113,7 @@ undrain
 logs
     muster logs 17
     muster logs . > results.txt
-    muster logs . failed --stderr
     muster logs 17 --follow --stderr
-    muster logs last --file progress.txt
 master
     muster master --project first
     muster master --project first --listen 0.0.0.0:9123

@@ -164,7 +164,7 @@ impl Command {
             Command::Logs(args) => logs::logs(args),
             Command::Disk(args) => commands::disk::disk(args),
             Command::Runs(args) => commands::runs::runs(args),
-            Command::Retry(args) => retry::retry(args, run::replay, submit::submit),
+            Command::Retry(args) => retry::retry(args, args::parse_recorded::<run::RunArgs>),
             // Exit directly, as for `exec`.
             Command::Shell(args) => shell::shell(args).map(|code| std::process::exit(code)),
             Command::Drain(args) => drain::drain(args),

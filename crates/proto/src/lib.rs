@@ -100,7 +100,6 @@ pub mod certificates;
 pub mod counted;
 pub mod diagnostic;
 mod digest;
-pub mod earlier_work;
 pub mod features;
 pub mod fit;
 mod ids;

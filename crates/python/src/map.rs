@@ -11,8 +11,8 @@ use muster_plan::in_place::DirectoryMarker;
 use muster_plan::library::MapDirectory;
 use muster_plan::syntax::Syntax;
 use muster_plan::task_options::TaskHosts;
+use muster_plan::task_options::values::parse_name;
 use muster_proto::TaskId;
-use muster_proto::earlier_work::Resumed;
 use muster_proto::os_text::local_path;
 use muster_proto::os_text::text_of;
 use muster_session::queue::{BegunRun, EndedTask, QueueRequest, RunRequest};
@@ -59,6 +59,7 @@ struct Description<'py> {
     /// Whether the tasks run in place unless an option needs a sandbox.
     is_local: bool,
     is_resumed: bool,
+    step: Option<String>,
     /// The fields of [`MapPredecessors`].
     after: Vec<Expected>,
     after_each: Vec<(u64, Vec<Expected>)>,
@@ -73,7 +74,6 @@ type Expected = (u64, PathBuf, Option<PathBuf>);
 #[pyo3(from_item_all)]
 struct Submission {
     is_repeatable: bool,
-    resume: Option<String>,
     predecessor_runs: Vec<u64>,
     earlier_commands: Vec<u64>,
 }
@@ -110,6 +110,7 @@ impl PlannedMap {
             }
         }
         spec.options = collect(&map.settings)?;
+        spec.options.step = map.step.as_deref().map(parse_name).transpose().map_err(value_error)?;
         spec.options.in_place |= map.is_local && !spec.options.needs_sandbox();
         spec.options.check().map_err(|error| value_error(error.to_string()))?;
         let in_place = spec.options.in_place.then(DirectoryMarker::create_for_queue).transpose()?;
@@ -195,12 +196,7 @@ impl PlannedMap {
         let request = Box::new(RunRequest {
             spec: self.spec.clone(),
             ensemble,
-            resumed: match submission.resume.as_deref() {
-                None => Resumed::Nothing,
-                // `Resumed` names the tasks to skip, so rerunning failed tasks skips the successes.
-                Some("failed") => Resumed::Succeeded,
-                Some(_) => Resumed::Unchanged,
-            },
+            is_resumed: self.spec.is_resumed,
             predecessor_runs: submission.predecessor_runs,
             earlier_commands: submission.earlier_commands.into_iter().collect(),
         });

@@ -222,6 +222,19 @@ fn the_page_about_steps_runs_as_typed() {
 }
 
 #[test]
+fn the_page_about_reruns_prints_what_it_shows() {
+    let page = include_str!("../../../docs/tasks/reruns.md");
+    let Some(stdout) = run_page_or_skip(page, "examples/first-steps") else {
+        return;
+    };
+    // An indented line is a note, which goes to standard error.
+    let blocks = page.split("\n```text\n").skip(1).filter_map(|text| text.split("\n```").next());
+    let shown = Vec::from_iter(blocks.flat_map(str::lines).filter(|line| !line.starts_with(' ')));
+    assert_eq!(shown.len(), 4);
+    assert!(shown.iter().all(|line| stdout.contains(line)), "{stdout}");
+}
+
+#[test]
 fn the_page_about_the_simulator_runs_as_typed() {
     run_page_or_skip(include_str!("../../../docs/guides/simulator.md"), "examples/first-steps");
 }

@@ -125,7 +125,7 @@ fn a_retry_takes_other_options_and_continues_from_the_checkpoint() {
 }
 
 #[test]
-fn retry_of_an_older_run_never_overwrites_a_newer_result() {
+fn a_replaced_row_is_retried_only_by_its_number() {
     let fixture = Fixture::new();
     let _daemons = start_project(&fixture, "");
     let repaired = fixture.work().join("repaired");
@@ -138,14 +138,15 @@ fn retry_of_an_older_run_never_overwrites_a_newer_result() {
 
     let skipped = fixture.run("retry", SOON).ended_with(0);
     assert!(
-        skipped.stdout.is_empty() && skipped.stderr.contains("a later run writes the same outputs"),
+        skipped.stdout.is_empty() && skipped.stderr.contains("dismissed or replaced"),
         "{skipped:?}"
     );
-    // Naming task 1 forces the retry, as task 3. Its output is saved as `fit.t3`, beside task 2's.
+    assert_eq!(fixture.read("fit"), "2\n");
+    // Naming task 1 forces the retry, as task 3, which then owns the file.
     assert_eq!(fixture.run("retry 1", SOON).ended_with(0).stdout, "3\n");
     fixture.run("wait last", SOON).ended_with(0);
 
-    assert_eq!([fixture.read("fit"), fixture.read("fit.t3")], ["2\n", "1\n"]);
+    assert_eq!(fixture.read("fit"), "1\n");
 }
 
 #[test]
@@ -183,7 +184,7 @@ fn a_retry_names_the_file_that_it_cannot_read_again() {
 
     let retried = fixture.run("retry", SOON).ended_with(0);
 
-    assert!(retried.stderr.contains("table"), "{retried:?}");
+    assert!(retried.stderr.contains("table: missing"), "{retried:?}");
 }
 
 #[test]

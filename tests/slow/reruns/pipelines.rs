@@ -63,10 +63,9 @@ fn a_retried_step_reads_the_latest_result_of_its_predecessor() {
 }
 
 #[test]
-fn a_resume_keeps_a_retried_step_unless_its_predecessor_has_run_since() {
-    // The plain `retry` below repeats the steps as tasks 3 and 4, so `retry 3` reruns the first
-    // step.
-    for (later, is_kept) in [(&[][..], true), (&["retry 3", "wait"], false)] {
+fn a_resume_keeps_a_step_that_a_retry_has_brought_up_to_date() {
+    // The plain `retry` below repeats the steps as tasks 3 and 4, so `retry 3` reruns both.
+    for (later, expected) in [(&[][..], "new\n"), (&["retry 3", "wait"], "newer\n")] {
         let fixture = Fixture::new();
         let _daemons = start_project(&fixture);
         submit_steps(&fixture, "exit 1", "cat");
@@ -81,9 +80,7 @@ fn a_resume_keeps_a_retried_step_unless_its_predecessor_has_run_since() {
 
         let resumed = succeed(&fixture, &format!("run --resume-changed {SECOND_STEP}"));
 
-        let is_done = resumed.stderr.contains("all tasks are done");
-        assert_eq!(is_done, is_kept, "{resumed:?}");
-        let expected = if is_kept { "new\n" } else { "newer\n" };
+        assert!(resumed.stderr.contains("all tasks are done"), "{resumed:?}");
         assert_eq!(fixture.read("a.out"), expected);
     }
 }

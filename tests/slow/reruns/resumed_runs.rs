@@ -77,11 +77,10 @@ fn u2_job_log_success_is_kept_only_if_its_outputs_exist() {
     // Only the output `a` exists, so `touch b` must run again and create an empty `b`.
     fixture.write("a", "kept");
 
-    let result = fixture
+    fixture
         .run("run -q --joblog log --resume-changed --output {} touch ::: a b", SOON)
         .ended_with(0);
 
-    assert!(result.stderr.contains("1 task kept without a check"), "{result:?}");
     assert_eq!([fixture.read("a"), fixture.read("b")], ["kept", ""]);
 }
 

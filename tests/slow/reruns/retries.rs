@@ -59,7 +59,7 @@ fn a_retry_runs_each_dependent_once_with_corrected_files_and_prints_all_numbers(
 #[test]
 fn retry_reuses_a_predecessors_output_unless_it_is_retried_too() {
     let fixture = Fixture::new();
-    let mut master = Daemon::listening(&fixture, "master-p", "master --project p --output-cache 0");
+    let mut master = Daemon::master(&fixture, "p");
     fixture.write("make", "echo bad > x");
     fixture.run("submit --output x sh make", SOON).ended_with(0);
     fixture
@@ -151,7 +151,7 @@ fn out_of_memory_retry_is_capped_at_the_eligible_workers_size() {
 
 #[test]
 fn retry_reads_corrected_script_but_not_failed_output() {
-    for options in ["--output res", "--output '*'", "--input res --output res"] {
+    for options in ["", "--output res", "--output '*'", "--input res --output res"] {
         let fixture = Fixture::new();
         let mut master = Daemon::master(&fixture, "p");
         let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);

@@ -127,7 +127,7 @@ fn in_place_resume_reruns_for_edited_inputs_and_warns_of_other_changes() {
 
     fixture.run(line, SOON).ended_with(0);
     assert_eq!(fixture.read("out/x"), "2m");
-    assert_eq!(fixture.run(line, SOON).stderr, " all tasks are done\n");
+    assert_eq!(fixture.run(line, SOON).stderr, " 0 rows to run, 1 kept\n all tasks are done\n");
     // The command does not name `module`, so a change to that file only causes a warning.
     fixture.write("module", "n");
     assert!(fixture.run(line, SOON).stderr.contains("warning: module: changed or deleted since"));
@@ -193,15 +193,20 @@ fn explain_accepts_the_task_names_that_a_resumed_run_has_reported() {
 }
 
 #[test]
-fn a_resume_warns_if_it_appends_to_the_output_of_an_earlier_attempt() {
-    for (options, script, warns) in [
-        ("", "echo line >> {}.out", true),
-        ("--in-place", "echo line >>{}.out", true),
-        ("", "echo line > {}.out", false),
-        ("", "rm -f {}.out; echo line >> {}.out", false),
+fn a_resume_drops_the_appended_lines_of_a_try_but_not_those_of_the_user() {
+    for (options, script, header) in [
+        ("", "echo line >> {}.out", ""),
+        ("--in-place", "echo line >>{}.out", ""),
+        ("--in-place", "echo line >>{}.out", "header\n"),
+        ("", "echo line > {}.out", ""),
+        ("", "rm -f {}.out; echo line >> {}.out", ""),
     ] {
         let fixture = Fixture::new();
         let command = format!("{options} --output {{}}.out '{script}; grep good in' ::: a");
+        let warns = !header.is_empty();
+        if warns {
+            fixture.write("a.out", header);
+        }
         fixture.write("in", "bad");
         fixture.run(format!("run {command}"), SOON).ended_with(1);
         fixture.write("in", "good");
@@ -209,15 +214,16 @@ fn a_resume_warns_if_it_appends_to_the_output_of_an_earlier_attempt() {
         let [rerun, repeat] = [(); 2]
             .map(|()| fixture.run(format!("run --resume-changed {command}"), SOON).ended_with(0));
 
-        assert_eq!(fixture.read("a.out") != "line\n", warns, "{command}");
+        let expected = if warns { "header\nline\nline\n" } else { "line\n" };
+        assert_eq!(fixture.read("a.out"), expected, "{command}");
         assert_eq!(rerun.stderr.contains("appends"), warns, "{rerun:?}");
         assert!(!repeat.stderr.contains("warning"), "{repeat:?}");
     }
 }
 
 #[test]
-fn a_retry_warns_if_it_appends_in_place() {
-    for (options, warns) in [("--in-place", true), ("", false)] {
+fn a_retry_does_not_append_to_the_output_of_its_failed_try() {
+    for options in ["--in-place", ""] {
         let fixture = Fixture::new();
         let _daemons = start_project(&fixture);
         fixture.write("in", "bad");
@@ -225,11 +231,10 @@ fn a_retry_warns_if_it_appends_in_place() {
         fixture.run(format!("submit --wait {options} {task}"), SOON).ended_with(1);
         fixture.write("in", "good");
 
-        let retry = fixture.run("retry", SOON).ended_with(0);
+        fixture.run("retry", SOON).ended_with(0);
         fixture.run("wait", SOON).ended_with(0);
 
-        assert_eq!(fixture.read("out") != "line\n", warns, "{options}");
-        assert_eq!(retry.stderr.contains("appends"), warns, "{retry:?}");
+        assert_eq!(fixture.read("out"), "line\n", "{options}");
     }
 }
 
@@ -248,7 +253,7 @@ fn wait_and_retry_mention_the_tasks_that_max_fails_has_cancelled() {
 
     assert!(limited.stderr.contains("(--max-fails)"), "{limited:?}");
     assert!(!cancelled_by_user.stderr.contains("--max-fails"), "{cancelled_by_user:?}");
-    assert!(retry.stderr.contains("3-20: cancelled"), "{retry:?}");
+    assert!(retry.stderr.contains("18 unsuccessful but not selected"), "{retry:?}");
 }
 
 #[test]
@@ -294,7 +299,7 @@ fn submit_reports_failed_predecessors_and_suggests_projects() {
 }
 
 #[test]
-fn a_retry_warns_if_the_other_tasks_had_another_version_of_a_shared_input() {
+fn a_retry_also_runs_the_rows_that_had_another_version_of_a_shared_input() {
     for front_end in ["submit --wait", "run --on p"] {
         let fixture = Fixture::new();
         let _daemons = start_project(&fixture);
@@ -302,14 +307,14 @@ fn a_retry_warns_if_the_other_tasks_had_another_version_of_a_shared_input() {
         fixture.run(format!("{front_end} grep {{}} model ::: a b"), SOON).ended_with(1);
 
         // `grep b model` has failed. Retry it with the same file, and then with a corrected file.
-        let warned = [("a", 1), ("a b", 0)].map(|(model, status)| {
+        let has_repeated = [("a", 1), ("a b", 0)].map(|(model, status)| {
             fixture.write("model", model);
             let retry = fixture.run("retry", SOON).ended_with(0);
             fixture.run("wait last", SOON).ended_with(status);
-            retry.stderr.contains("\"model\" has changed")
+            retry.stderr.contains("(1 failed, 1 outdated); model has changed")
         });
 
-        assert_eq!(warned, [false, true], "{front_end}");
+        assert_eq!(has_repeated, [false, true], "{front_end}");
     }
 }
 

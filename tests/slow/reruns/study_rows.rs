@@ -1,4 +1,4 @@
-//! Tests the rules for the rows of a study that the random sequences in `study_model` do not reach,
+//! Tests the rules for the rows of a study that the random sequences in `step_model` do not reach,
 //! and the settings that belong to a whole submit.
 
 use std::fs;
@@ -8,7 +8,7 @@ use crate::fixture::{Fixture, RunResult, Running, run_to_end};
 use crate::wait::{SOON, until_true};
 
 #[test]
-fn a_corrected_command_in_place_replaces_one_that_declares_no_outputs() {
+fn a_retry_refuses_a_row_without_outputs_that_a_later_row_may_correct() {
     for command in ["'sh sim PARAMETER > {}.out'", "sh named PARAMETER {}.out"] {
         let fixture = Fixture::new();
         let _daemons = start_project(&fixture);
@@ -21,32 +21,15 @@ fn a_corrected_command_in_place_replaces_one_that_declares_no_outputs() {
         }
         fixture.write("mesh", "");
 
-        run(&fixture, "retry .", 0);
+        let retry = run(&fixture, "retry .", 1);
 
+        assert!(retry.stderr.contains("`muster wait --discard 1`"), "{retry:?}");
+        run(&fixture, "wait --discard 1", 0);
         run(&fixture, "wait .", 0);
         assert_eq!(
             [fixture.read("a.out"), fixture.read("../ledger")],
             ["new\n", "old\nnew\nnew\n"]
         );
-    }
-}
-
-#[test]
-fn a_row_whose_outputs_overlap_partly_or_are_unknown_is_named_and_skipped() {
-    for (first, second) in [
-        ("--output a --output b 'touch a b; false'", "--output a 'touch a; exit 2'"),
-        ("--in-place --output typo 'echo 1 > a'", "--in-place --output a 'echo 2 > a; false'"),
-        ("--in-place 'false {}' ::: a", "--in-place 'false again {}' ::: a"),
-    ] {
-        let fixture = Fixture::new();
-        let _daemons = start_project(&fixture);
-        run(&fixture, &format!("submit --wait {first}"), 1);
-        run(&fixture, &format!("submit --wait {second}"), 1);
-
-        let retry = run(&fixture, "retry .", 0);
-
-        assert!(retry.stderr.contains("to retry anyway: muster retry 1"), "{retry:?}");
-        assert!(retry.stderr.contains("retrying task 2 as task 3"), "{retry:?}");
     }
 }
 
@@ -80,7 +63,7 @@ fn the_on_done_task_of_an_in_place_submit_runs_in_place() {
 }
 
 #[test]
-fn a_correction_that_ran_beside_the_abandoned_task_is_named() {
+fn a_correction_cancels_the_running_owner_of_its_output() {
     let fixture = Fixture::new();
     let _daemons = start_project(&fixture);
     let old =
@@ -89,17 +72,14 @@ fn a_correction_that_ran_beside_the_abandoned_task_is_named() {
     until_true("the task runs", SOON, || fixture.path("started").exists());
     run(&fixture, "submit --wait --in-place --output x 'echo new > x'", 0);
     fixture.write("../go", "");
-    run(&fixture, "wait 1", 0);
 
-    assert!(run(&fixture, "wait .", 0).stderr.contains("warning: task 2: started while"));
-
-    run(&fixture, "submit --resume-changed --in-place --output x 'echo new > x'", 0);
-    assert!(!run(&fixture, "wait .", 0).stderr.contains("warning"));
+    run(&fixture, "wait 1", 5);
+    run(&fixture, "wait .", 0);
     assert_eq!(fixture.read("x"), "new\n");
 }
 
 #[test]
-fn a_step_is_named_while_it_is_older_than_its_predecessor() {
+fn wait_fails_while_a_step_is_older_than_its_predecessor() {
     let fixture = Fixture::new();
     let _daemons = start_project(&fixture);
     let first = "submit --resume-changed --output {}.0 cp {} {}.0 ::: a b";
@@ -112,7 +92,7 @@ fn a_step_is_named_while_it_is_older_than_its_predecessor() {
 
     run(&fixture, first, 0);
 
-    assert!(run(&fixture, "wait .", 0).stderr.contains("warning: task 4: ran before"));
+    assert!(run(&fixture, "wait .", 1).stderr.contains("1 row outdated"));
     run(&fixture, second, 0);
     assert!(!run(&fixture, "wait .", 0).stderr.contains("warning"));
 }
@@ -181,7 +161,7 @@ fn a_log_that_no_command_names_does_not_replace_a_single_task() {
 }
 
 #[test]
-fn further_arguments_and_a_summary_are_no_correction_and_the_summary_is_named() {
+fn further_arguments_and_a_summary_are_no_correction_and_the_summary_runs_again() {
     let fixture = Fixture::new();
     let _daemons = start_project(&fixture);
     run(&fixture, "submit --in-place test {} = b -o -e ok ::: a", 0);
@@ -192,12 +172,12 @@ fn further_arguments_and_a_summary_are_no_correction_and_the_summary_is_named() 
 
     let retry = run(&fixture, "retry .", 0);
 
-    assert!(retry.stderr.contains("task 2: will miss results"), "{retry:?}");
+    assert!(retry.stderr.contains("retrying tasks 1-2"), "{retry:?}");
     run(&fixture, "wait .", 0);
 }
 
 #[test]
-fn a_merge_follows_a_dropped_sample_and_a_retry_names_a_merge_that_misses_a_new_one() {
+fn a_merge_follows_a_dropped_sample_and_a_new_one() {
     let fixture = Fixture::new();
     let _daemons = start_project(&fixture);
     let copy = |samples| {
@@ -224,8 +204,9 @@ fn a_merge_follows_a_dropped_sample_and_a_retry_names_a_merge_that_misses_a_new_
     merge(1);
     fixture.write("c", "3");
     copy("a c d");
-    let retry = run(&fixture, "retry .", 0);
-    assert!(retry.stderr.contains("will miss results"), "{retry:?}");
+    run(&fixture, "retry .", 0);
+    run(&fixture, "wait .", 0);
+    assert_eq!(fixture.read("all"), "1\n3\n4\n");
 }
 
 #[test]
@@ -511,38 +492,6 @@ fn the_failure_limit_is_named_after_a_restart_of_the_master() {
     master.kill_and_start();
 
     assert!(run(&fixture, "wait .", 1).stderr.contains("(--max-fails)"));
-}
-
-#[test]
-fn a_resume_says_that_a_task_with_a_checkpoint_starts_from_the_beginning() {
-    for waits in [false, true] {
-        let fixture = Fixture::new();
-        let _daemons = start_project(&fixture);
-        let began = fixture.path("began");
-        fixture.write(
-            "job",
-            format!(
-                "trap 'exit 85' TERM; date > state; touch {}; sleep 600 & wait",
-                began.display()
-            ),
-        );
-        let submit = "submit --resume --checkpoint state sh job";
-        assert!(!run(&fixture, submit, 0).stderr.contains("beginning"));
-        until_true("the task runs", SOON, || began.exists());
-        run(&fixture, "cancel .", 0);
-        if waits {
-            run(&fixture, "wait .", 5);
-        }
-
-        let stderr = run(&fixture, submit, 0).stderr;
-
-        assert!(
-            stderr.contains("from the beginning") && stderr.contains("retry --continue 1"),
-            "{stderr}"
-        );
-        run(&fixture, "cancel .", 0);
-        assert_eq!(run(&fixture, "retry --continue 1", 0).stdout, "3\n");
-    }
 }
 
 #[test]

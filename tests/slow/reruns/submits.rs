@@ -164,7 +164,7 @@ fn retry_keeps_its_row_when_the_table_changes() {
     fixture.write("t.csv", "f,n\nx,1\ny,1\nz,1\n");
     // Only row `y` fails. It then moves from the second row of the table to the first.
     fixture.write("s", "cat in; ! grep -q y in");
-    run("submit --project p --from-csv t.csv --input {f}.in=in sh s {n}").ended_with(0);
+    run("submit --project p --step s --from-csv t.csv --input {f}.in=in sh s {n}").ended_with(0);
     run("wait --project p last").ended_with(1);
     fixture.write("t.csv", "f,n\ny,1\nz,1\n");
     run("retry --project p").ended_with(0);

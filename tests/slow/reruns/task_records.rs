@@ -125,8 +125,8 @@ fn failed_tasks_run_again_with_the_files_that_the_master_has_kept() {
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
     let _worker = Daemon::worker(&fixture, "w1", &address, 2);
-    // The retries must use the master's copies, because neither submit can be repeated locally. The
-    // first submit's directory is deleted, and the second submit reads its arguments from a pipe.
+    // The first submit's directory is deleted, so its retry uses the master's copies. The second
+    // submit reads its arguments from a pipe, so its retry takes them from the record.
     let text = "mkdir d; cd d; echo one > in; state=$(dirname $PWD)/good
         $MUSTER submit --master $MASTER --category fold --output out -- \
             sh -c \"test -e $state && cat in > out\"

@@ -115,8 +115,7 @@ fn u2_a_resume_compares_the_inputs_at_a_site() {
     assert_eq!(run("").stdout, "a11\nb11\n");
     assert_eq!(run("--resume-changed").stdout, "");
     fixture.write("results/b", "2");
-    assert!(run("--resume").stderr.contains("1 task that succeeded before used an input"));
-    assert_eq!(run("--resume-changed").stdout, "b21\n");
+    assert_eq!(run("--resume").stdout, "b21\n");
     fixture.write("results/all/y", "3");
     assert_eq!(run("--resume-changed").stdout, "a113\nb213\n");
 
@@ -152,19 +151,13 @@ fn u2_a_resume_repeats_the_tasks_whose_outputs_have_left_the_storage() {
     fixture.write("results/edited/o", "other\n");
     fixture.write("results/copied/o", "first\n");
 
-    // A plain `--resume` only warns about the outputs that are gone or changed.
-    let plain_resume = resume("--resume").ended_with(0);
-    assert!(
-        plain_resume.stderr.contains("2 tasks that succeeded before had an output"),
-        "{}",
-        plain_resume.stderr
-    );
-    let is_reported_changed =
-        |name| plain_resume.stderr.contains(&format!("nd:results/{name}/o was changed"));
-    assert_eq!(["edited", "copied", "kept"].map(is_reported_changed), [true, false, false]);
-    assert!(!fixture.work().join("results/deleted").exists());
     // The command fails because of `edited`: Muster does not overwrite the user's changes.
-    assert_eq!(resume("--resume-changed").ended_with(1).stdout, "deleted\nreplaced\n");
+    let resumed = resume("--resume").ended_with(1);
+    let is_reported_changed =
+        |name| resumed.stderr.contains(&format!("nd:results/{name}/o was changed"));
+    assert_eq!(["edited", "copied", "kept"].map(is_reported_changed), [true, false, false]);
+    assert_eq!(resumed.stdout, "deleted\nreplaced\n");
+    assert_eq!(resume("--keep-outdated").ended_with(0).stdout, "");
     assert_eq!(
         ["deleted", "replaced", "edited"].map(|name| fixture.read(&format!("results/{name}/o"))),
         ["first\n", "first\n", "other\n"]

@@ -238,23 +238,6 @@ impl DurableState {
         awaited.next()
     }
 
-    /// Returns the failed tasks that depended on `tasks`, directly or indirectly.
-    pub(crate) fn failed_dependents(&self, tasks: impl Iterator<Item = TaskId>) -> Vec<TaskId> {
-        let mut affected: BTreeSet<TaskId> = tasks.collect();
-        let mut dependents = Vec::new();
-        // One pass is enough, because a dependent always has a higher number than its predecessors.
-        for (task, failed) in self.failed.iter() {
-            let mut dependencies = failed.body.dependencies.iter();
-            let depends_on_affected = dependencies.any(|dependency| {
-                affected.range(dependency.first..=dependency.last).next().is_some()
-            });
-            if depends_on_affected && affected.insert(task) {
-                dependents.push(task);
-            }
-        }
-        dependents
-    }
-
     /// Returns the number of a task's latest retry, or its own number if it was never retried.
     pub(crate) fn latest_retry(&self, mut task: TaskId) -> TaskId {
         while let Some(new) = self.failed.retried_as(task).filter(|new| *new > task) {

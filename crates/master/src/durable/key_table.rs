@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_proto::earlier_work::{EarlierTask, Resumed, runs_again};
 use muster_proto::outcome::Outcome;
 use muster_proto::task::{Command, InputFile, MadeInput, TaskBody, Template};
 use muster_proto::wire::{KnownState, WorkKey};
@@ -199,18 +198,8 @@ impl DurableState {
             body.dependencies.iter().filter(|dependency| dependency.output().is_none());
         let is_up_to_date = ordering_only.all(|dependency| dependency.last < earlier)
             && earlier_inputs == Some(self.inputs_digest(template, body));
-        let state = match (self.open.contains_key(&earlier), is_up_to_date) {
-            // The command, variables, outputs or software differ, so this is different work.
-            _ if entry.key.identity != key.identity => EarlierTask::Absent,
-            (true, true) => EarlierTask::Open,
-            (true, false) => EarlierTask::OpenOutdated,
-            (false, true) => EarlierTask::Succeeded,
-            (false, false) if earlier_inputs.is_some() => EarlierTask::OlderInput,
-            (false, false) => EarlierTask::Failed,
-        };
-        // Decide as when a user resumes a run: reuse the earlier task unless resuming would run it
-        // again.
-        !runs_again(state, Resumed::Unchanged)
+        // With another identity, the command, variables, outputs or software differ.
+        entry.key.identity == key.identity && is_up_to_date
     }
 
     /// Returns a digest of the names and contents of a task's inputs. Another task's output is

@@ -97,7 +97,7 @@ pub(crate) struct Retries {
     pub new: Vec<(TaskId, TaskId)>,
 }
 
-/// Assigns new numbers to `tasks` and to the failed tasks that depended on them.
+/// Assigns new numbers to `tasks`. The client lists the dependents too, after their predecessors.
 ///
 /// In `tasks`, `(7, None)` asks the master to retry task 7. `(7, Some(12))` says that the user has
 /// already submitted task 12 as the replacement for task 7.
@@ -108,9 +108,7 @@ pub(crate) fn number_retries(
     let mut retries = Retries::default();
     let mut seen = BTreeSet::new();
     let mut last_number = state.numbering.last_used.0;
-    let dependents = state.failed_dependents(tasks.iter().map(|(task, _)| *task));
-    let dependents = dependents.into_iter().map(|task| (task, None));
-    for (task, replacement) in tasks.into_iter().chain(dependents) {
+    for (task, replacement) in tasks {
         let new = match (replacement, state.failed.retried_as(task)) {
             (Some(new), _) if state.numbering.is_issued(new) => new,
             // An earlier request has retried the task.

@@ -120,7 +120,7 @@ fn a_cancelled_task_never_counts_as_succeeded() {
 }
 
 #[test]
-fn retry_includes_failed_dependents() {
+fn retried_dependents_wait_for_the_retries() {
     let mut harness = Harness::new();
     let user = harness.add_user();
     harness.submit(user, 1, template(0), 1);
@@ -132,9 +132,10 @@ fn retry_includes_failed_dependents() {
     harness.tick();
     harness.tick();
     harness.take_frames(user);
-    // Retry task 1. Tasks 1, 2 and 3 then run again as tasks 4, 5 and 6.
-    let tasks = vec![(TaskId(1), None)];
-    harness.receive(user, RetryTasks { tasks });
+    // Tasks 1, 2 and 3 run again as tasks 4, 5 and 6, although they come in separate requests.
+    for task in 1..=3 {
+        harness.receive(user, RetryTasks { tasks: vec![(TaskId(task), None)] });
+    }
     let attempts = harness.take_assigned(worker);
     assert_eq!(attempts[0].0, TaskId(4));
     assert_eq!(attempts.len(), 1);

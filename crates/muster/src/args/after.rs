@@ -1,17 +1,25 @@
 //! Options such as `--after`, which make new tasks wait for their predecessors.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 use muster_host::output::print_warnings;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::TaskState;
+use muster_proto::numbering::Numbering;
 use muster_proto::task::{Dependency, DependencyKind};
-use muster_proto::task_set::{TaskRange, TaskSet, describe_tasks};
+use muster_proto::task_set::{TaskRange, TaskSet, describe_tasks, tasks_of};
 use muster_proto::wire::KnownState;
 use muster_proto::{RelPath, TaskId};
+use muster_session::run::{RunPlan, tasks_of_step};
+use muster_session::studies::read_study_of;
 use muster_session::{Client, to_ranges};
-use muster_study::dependency::TaskDependency;
+use muster_study::dependency::{StepWait, TaskDependency};
+use muster_study::records::planned_outputs::declared_files;
+use muster_study::records::recorded_run::Detail;
+use muster_study::records::recorded_tasks::RecordedTasks;
 use muster_study::records::run_record::RunStart;
-use muster_study::study::Row;
+use muster_study::study::{Row, Study};
 
 use super::task_selector::check_single_tasks;
 use super::{BadSelector, MasterAddressArgs, TaskSelector, existing_tasks, read_study};
@@ -19,12 +27,12 @@ use super::{BadSelector, MasterAddressArgs, TaskSelector, existing_tasks, read_s
 /// Options that make tasks wait for others.
 #[derive(Args, Debug)]
 pub struct AfterArgs {
-    /// Run after these tasks (for example here, . or 1-10) have succeeded. If any of them fails, the
+    /// Run after these tasks (for example @align, here, . or 1-10) have succeeded. If any of them fails, the
     /// new tasks also fail
     #[arg(long, value_name = "TASKS", help_heading = HEADING)]
     after: Option<String>,
-    /// Run each new task after the matching task in this list has succeeded: the first new task
-    /// waits for the first listed task, and so on
+    /// Run each new task after the matching task in this list has succeeded: the task whose output it
+    /// names, or else the task at its own position
     #[arg(long, value_name = "TASKS", help_heading = HEADING)]
     after_each: Option<String>,
     /// Run after these tasks have ended, whatever their outcome
@@ -52,42 +60,76 @@ fn parse_output(text: &str) -> Result<(u64, DependencyKind), String> {
 
 impl AfterArgs {
     /// Whether no dependency option was given.
-    pub fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         let selections = [&self.after, &self.after_each, &self.after_end, &self.after_failure];
         selections.iter().all(|text| text.is_none()) && self.input_from.is_empty()
     }
 
-    /// Returns the dependencies that `--input-from` creates.
-    pub fn outputs(&self) -> impl Iterator<Item = TaskDependency> {
-        self.input_from.iter().map(|(task, kind)| {
-            TaskDependency::Common(Dependency {
-                first: TaskId(*task),
-                last: TaskId(*task),
-                kind: kind.clone(),
-            })
-        })
-    }
-
-    /// Resolves all dependency options to task IDs, for the run that `start` describes.
+    /// Makes the tasks of `plan` wait as these options say, and for the steps `named` in the command.
     ///
     /// # Errors
     /// Fails if a selection is invalid or names tasks that do not exist.
-    pub fn dependencies(
+    pub fn add_to(
         &self,
+        plan: &mut RunPlan,
+        named: Vec<String>,
         master: &MasterAddressArgs,
-        start: &RunStart,
-    ) -> Result<Vec<TaskDependency>, CommandError> {
-        let master_name = &start.master;
-        // With these options, every new task has the same predecessors.
-        let common = [
-            (&self.after, DependencyKind::Succeeded),
-            (&self.after_end, DependencyKind::Ended),
-            (&self.after_failure, DependencyKind::Failed),
-        ];
-        let mut dependencies = Vec::new();
-        if self.is_empty() {
-            return Ok(dependencies);
+    ) -> Result<(), CommandError> {
+        if self.is_empty() && named.is_empty() {
+            return Ok(());
         }
+        let is_local = plan.start.master.is_empty();
+        let mut awaited = Vec::from_iter(named.into_iter().map(|name| (name, StepWait::Succeeded)));
+        let mut selections = Vec::new();
+        let options = [
+            (&self.after, StepWait::Succeeded),
+            (&self.after_end, StepWait::Ended),
+            (&self.after_each, StepWait::Each),
+        ];
+        for (text, wait) in
+            options.into_iter().filter_map(|(text, wait)| Some((text.as_ref()?, wait)))
+        {
+            let names =
+                text.split(',').map(|part| Some((part.strip_prefix('@')?.to_owned(), wait)));
+            match names.collect::<Option<Vec<_>>>() {
+                Some(names) => awaited.extend(names),
+                None => selections.push((text, wait)),
+            }
+        }
+        if is_local
+            && (!selections.is_empty()
+                || self.after_failure.is_some()
+                || !self.input_from.is_empty())
+        {
+            return Err(BadSelector::NoMaster.into());
+        }
+        let mut tasks_by_wait = BTreeMap::<StepWait, Vec<TaskId>>::new();
+        if !awaited.is_empty() {
+            let directory = &plan.start.directory;
+            let study = if is_local {
+                Study::from_records(directory, Detail::States)?
+            } else {
+                master.with_client(async |client| read_study_of(client, directory).await)?
+            };
+            for (name, wait) in &awaited {
+                if plan.start.step.as_ref() == Some(name) {
+                    return Err(BadSelector::OwnStep { name: name.clone() }.into());
+                }
+                tasks_by_wait.entry(*wait).or_default().extend(tasks_of_step(&study, name, *wait)?);
+                let step =
+                    study.step_named(name).map(|step| &study.runs[study.steps[step].run].start);
+                let commands = step
+                    .iter()
+                    .flat_map(|step| step.earlier_steps.commands.iter().chain([&step.command]));
+                plan.start.earlier_steps.commands.extend(commands);
+            }
+        }
+        plan.start.awaited_steps = awaited;
+        if is_local {
+            return Ok(());
+        }
+        let start = &plan.start;
+        let master_name = &start.master;
         let numbering = master.with_client(async |client| Ok(client.numbering().await?))?;
         // Keeps the user's order, because `--after-each` pairs tasks by position.
         let ranges_of = |text: &str| -> Result<Vec<TaskRange>, CommandError> {
@@ -107,24 +149,56 @@ impl AfterArgs {
             }
             Ok(selected_ranges.into_iter().flat_map(|range| existing.present_in(range)).collect())
         };
-        for (text, kind) in common {
-            for (first, last) in text.as_deref().map_or(Ok(Vec::new()), ranges_of)? {
-                let kind = kind.clone();
-                dependencies.push(TaskDependency::Common(Dependency { first, last, kind }));
-            }
+        for (text, wait) in selections {
+            tasks_by_wait
+                .entry(wait)
+                .or_default()
+                .extend(ranges_of(text)?.into_iter().flat_map(tasks_of));
         }
-        if let Some(text) = &self.after_each {
-            dependencies.push(TaskDependency::Each(ranges_of(text)?));
+        let mut dependencies = Vec::new();
+        for (wait, tasks) in tasks_by_wait {
+            dependencies.extend(match wait {
+                StepWait::Each => plan.ensemble.pair_with(&with_outputs(&numbering, tasks)?),
+                StepWait::Succeeded | StepWait::Ended => wait.on(&tasks),
+            });
+        }
+        for (first, last) in self.after_failure.as_deref().map_or(Ok(Vec::new()), ranges_of)? {
+            dependencies.push(TaskDependency::Common(Dependency {
+                first,
+                last,
+                kind: DependencyKind::Failed,
+            }));
         }
         let input_tasks = Vec::from_iter(self.input_from.iter().map(|(task, _)| TaskId(*task)));
         check_single_tasks(&input_tasks, master_name, &numbering)?;
-        dependencies.extend(self.outputs());
-        let predecessors =
-            dependencies.iter().flat_map(TaskDependency::required_predecessors).collect();
-        master
-            .with_client(async |client| warn_of_failed_predecessors(client, &predecessors).await)?;
-        Ok(dependencies)
+        for (task, (_, kind)) in input_tasks.into_iter().zip(&self.input_from) {
+            dependencies.push(TaskDependency::Common(Dependency {
+                first: task,
+                last: task,
+                kind: kind.clone(),
+            }));
+        }
+        plan.ensemble_mut().set_dependencies(dependencies)?;
+        let predecessors = plan.ensemble.predecessors();
+        master.with_client(async |client| warn_of_failed_predecessors(client, &predecessors).await)
     }
+}
+
+/// Returns each of `tasks` with the paths of the outputs that it declares.
+fn with_outputs(
+    numbering: &Numbering,
+    tasks: Vec<TaskId>,
+) -> Result<Vec<(TaskId, Vec<String>)>, CommandError> {
+    let mut records = RecordedTasks::open(numbering.master)?;
+    let mut with_outputs = Vec::new();
+    for task in tasks {
+        let planned = records.find(numbering, task)?.and_then(|found| found.planned);
+        let outputs = planned
+            .iter()
+            .flat_map(|planned| declared_files(planned).chain(planned.site_outputs.clone()));
+        with_outputs.push((task, outputs.collect()));
+    }
+    Ok(with_outputs)
 }
 
 /// Returns the tasks of `.`, without the rows of the command `start` and of its dependents. A

@@ -11,109 +11,63 @@ use muster_host::output::print_warnings;
 use muster_host::runtime::spawn_blocking;
 use muster_plan::ensemble::{EnsembleSpec, InputFiles};
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::earlier_work::Resumed;
-use muster_proto::task_set::TaskSet;
-use muster_proto::wire::OptionChanges;
 use muster_session::Client;
-use muster_session::run::{LoggedEnds, Resume, ResumeNotes, RunPlan, UnfinishedRun};
-use muster_study::dependency::TaskDependency;
+use muster_session::run::{LoggedEnds, Resume, ResumeNotes, RunPlan, outputs_of_step};
+use muster_study::decision::Policy;
+use muster_study::records::recorded_run::Detail;
 use muster_study::records::recorded_tasks::RecordedTasks;
-use muster_study::records::run_record::RunStart;
+use muster_study::study::Study;
 
-use super::{AfterArgs, MasterAddressArgs, TaskHosts};
+use super::{MasterAddressArgs, current_directory};
 use crate::error::SystemError;
 use crate::output::dry_run;
 
 /// The options that resume earlier work, and `--dry-run`.
 #[derive(Args, Debug)]
 pub struct PlanningArgs {
-    /// Resume an earlier run: skip the tasks that succeeded, and run the rest
+    /// Resume an earlier run: run the tasks that are new, have failed, are outdated or lack an output
     #[arg(long)]
     resume_failed: bool,
-    /// Resume an earlier run: skip the tasks that succeeded or failed, and run the rest
+    /// Like --resume-failed, but report the failed tasks instead of running them again
     #[arg(long)]
     resume: bool,
-    /// Like --resume-failed, but also rerun tasks whose inputs have changed or whose outputs are
-    /// missing
+    /// Like --resume-failed, and also with --joblog
     #[arg(long)]
-    resume_changed: bool,
+    pub resume_changed: bool,
+    /// Resume, and accept successful tasks as they are, even if their inputs have changed
+    #[arg(long)]
+    keep_outdated: bool,
     /// Print the command lines without running them
     #[arg(long)]
     pub dry_run: bool,
     /// With --dry-run, also list the files that would be uploaded and downloaded
     #[arg(long, requires = "dry_run")]
     files: bool,
-    /// Set if `muster retry --run` repeats the command.
-    #[arg(skip)]
-    pub replay: Option<Replay>,
-}
-
-/// A recorded command that `muster retry --run` repeats, limited to its unfinished tasks.
-#[derive(Debug)]
-pub struct Replay {
-    pub run: UnfinishedRun,
-    /// Options given to `muster retry` that override the original command's options.
-    pub changes: OptionChanges,
-    /// The run's predecessors, for example because of `--after`. A predecessor that has been
-    /// retried is replaced by its latest retry.
-    pub dependencies: Vec<TaskDependency>,
-    /// Predecessors that need not be waited for, because a later run has delivered their results.
-    pub satisfied_predecessors: TaskSet,
 }
 
 impl PlanningArgs {
-    /// Returns which tasks of earlier runs to skip. For example, `--resume-failed` skips the tasks
-    /// that succeeded.
-    pub fn tasks_to_skip(&self) -> Resumed {
-        match (self.resume_failed, self.resume) {
-            _ if self.replay.is_some() => Resumed::Succeeded,
-            _ if self.resume_changed => Resumed::Unchanged,
-            (true, _) => Resumed::Succeeded,
-            (false, true) => Resumed::Ended,
-            (false, false) => Resumed::Nothing,
-        }
-    }
-
-    /// Whether this is a dry run that does not depend on earlier runs.
-    pub fn is_plain_dry_run(&self) -> bool {
-        self.dry_run && self.tasks_to_skip() == Resumed::Nothing
-    }
-
-    /// Tells `spec` whether it is resumed. For `muster retry --run`, applies overrides such as
-    /// `--memory`. If the run was a library's `map` call, first rebuilds `spec` from that call.
-    pub fn override_options(&self, spec: &mut EnsembleSpec) {
-        if let Some(Replay { changes, run, .. }) = &self.replay {
-            if let Some(map) = &run.map {
-                // An empty master name means a local run.
-                let hosts =
-                    if run.start.master.is_empty() { TaskHosts::Own } else { TaskHosts::Others };
-                *spec = map.to_ensemble(hosts, spec.settings.in_place.take());
-            }
-            changes.apply(&mut spec.settings);
-            spec.row_options.retain(|(option, _)| !option.is_replaced_by(changes));
-        }
-        spec.is_resumed = self.tasks_to_skip() != Resumed::Nothing;
-    }
-
-    /// Returns what the tasks wait for. A retry uses the recorded dependencies, because a selection
-    /// such as `--after last` would now mean other tasks.
+    /// Says whether `spec` is resumed, and fills in `{@NAME}`. Returns the names of these steps.
     ///
     /// # Errors
-    /// Fails if a selection is invalid, or the master is unreachable.
-    pub fn dependencies(
-        &self,
-        after: &AfterArgs,
-        master: &MasterAddressArgs,
-        start: &RunStart,
-    ) -> Result<Vec<TaskDependency>, CommandError> {
-        match &self.replay {
-            Some(replay) if !replay.dependencies.is_empty() => Ok(replay.dependencies.clone()),
-            Some(_) | None => after.dependencies(master, start),
-        }
+    /// Fails if such a step does not exist, or declares no outputs.
+    pub fn prepare(&self, spec: &mut EnsembleSpec) -> Result<Vec<String>, CommandError> {
+        spec.is_resumed = self.resume
+            || self.resume_failed
+            || self.resume_changed
+            || self.keep_outdated
+            || spec.options.step.is_some();
+        let mut study = None;
+        spec.insert_step_outputs(|name| {
+            let study = match &mut study {
+                Some(study) => study,
+                None => study.insert(Study::from_records(&current_directory(), Detail::States)?),
+            };
+            outputs_of_step(study, name)
+        })
     }
 
-    /// Completes `plan` with what is known from earlier runs. Removes and returns the tasks that a
-    /// resume skips, whose earlier results are kept.
+    /// Completes `plan` with what is known from earlier runs. A resume, for which `logged` is given,
+    /// removes the rows that it keeps.
     ///
     /// Also looks up the existing files that the remaining tasks start with: the outputs of their
     /// predecessors, and the files saved by earlier tasks that did not succeed.
@@ -122,64 +76,61 @@ impl PlanningArgs {
     /// Fails if the master is unreachable, or another command is working on some of the tasks.
     pub fn complete(
         &self,
-        plan: &mut RunPlan,
+        mut plan: RunPlan,
         master: &MasterAddressArgs,
-        after: &AfterArgs,
-        logged: &LoggedEnds,
-    ) -> Result<ResumeNotes, CommandError> {
-        if let Some(replay) = &self.replay {
-            replay.run.apply_to(plan)?;
-            plan.ensemble_mut().skip_predecessors(replay.satisfied_predecessors.clone());
-        }
-        let kept_tasks = match self.tasks_to_skip() {
-            Resumed::Nothing => ResumeNotes::default(),
-            Resumed::Ended | Resumed::Succeeded | Resumed::Unchanged => {
-                self.load_resume_state(plan, master)?.decide(plan, logged)?
+        logged: Option<LoggedEnds>,
+        is_quiet: bool,
+    ) -> Result<(RunPlan, ResumeNotes), CommandError> {
+        let mut notes = ResumeNotes::default();
+        if let Some(logged) = logged {
+            let row_count = plan.ensemble.task_count();
+            (plan, notes) = self.resume(plan, master, logged)?;
+            let is_all_new = notes.reasons.get("new") == Some(&row_count) && notes.forgotten == 0;
+            if !is_quiet && !is_all_new && row_count > 0 {
+                eprintln!(
+                    " {}",
+                    ResumeNotes::summarize([(&notes, row_count as usize)].into_iter())
+                );
             }
-        };
-        print_warnings(kept_tasks.commit(self.dry_run)?);
-        // Tell the user which file changed. The whole directory is an input here, so the cause can
-        // be surprising, for example a log that `tee` writes.
-        if let Some(path) = kept_tasks
-            .changed_input
-            .as_ref()
-            .filter(|_| self.resume_changed && plan.ensemble.returns_whole_directory())
-        {
-            eprintln!(
-                " tasks run again because {} has changed",
-                muster_report::escape::escape_control(path)
-            );
-        }
-        if plan.ensemble.task_count() == 0 {
-            return Ok(kept_tasks);
+            print_warnings(notes.commit(self.dry_run)?);
         }
         plan.ensemble_mut().find_saved_files()?;
-        if !after.is_empty() {
+        if !plan.ensemble.dependencies().is_empty() {
             master.with_client(async |client| {
                 let mut records = RecordedTasks::open(client.numbering().await?.master)?;
                 plan.ensemble_mut().find_passed_files(&client.known_numbering(), &mut records)
             })?;
         }
-        Ok(kept_tasks)
+        Ok((plan, notes))
     }
 
-    fn load_resume_state(
+    fn resume(
         &self,
-        plan: &mut RunPlan,
+        plan: RunPlan,
         master: &MasterAddressArgs,
-    ) -> Result<Resume, CommandError> {
-        let mut resume = Resume::read(plan, self.tasks_to_skip())?;
+        logged: LoggedEnds,
+    ) -> Result<(RunPlan, ResumeNotes), CommandError> {
+        let policy = Policy {
+            keeps_failures: self.resume && !self.resume_failed && !self.resume_changed,
+            keeps_outdated: self.keep_outdated,
+            keeps_deleted: false,
+        };
+        let mut resume = Resume::read(&plan.start.directory, policy)?;
+        let mut step = resume.match_rows(plan, None)?;
+        step.logged = logged;
         // An empty master name means a local run, which has no existing master to ask.
-        if !plan.start.master.is_empty() {
+        if !step.plan.start.master.is_empty() {
             // Contact the master even if all tasks are skipped, because a later `--after last` or
             // `--after here` needs the IDs of the skipped tasks. However, `muster run` (recognised
             // by its job log) must succeed while the project is down if it has nothing to do.
-            let is_master_optional = !resume.needs_master(plan) && !plan.start.job_log.is_empty();
+            let is_master_optional =
+                !resume.needs_master(&step) && !step.plan.start.job_log.is_empty();
             let query_master = async |client: &Client| {
-                if plan.ensemble.has_destinations() && !self.dry_run {
-                    resume.store_kept_outputs(client).await?;
+                resume.join(client).await?;
+                if step.plan.ensemble.has_destinations() && !self.dry_run {
+                    resume.store_kept_outputs(client, &step).await?;
                 }
-                resume.query_master(client, plan).await
+                resume.query_master(client, &mut step).await
             };
             match master.with_client(query_master) {
                 Err(_) if is_master_optional => {}
@@ -190,16 +141,18 @@ impl PlanningArgs {
             }
         }
         // Earlier runs may have submitted the same tasks to other masters.
-        for name in resume.other_masters(plan) {
+        for name in resume.other_masters(&step) {
             let other = master.named(name);
-            match other.with_client(async |client| Ok(resume.check_other_master(client).await)) {
+            match other
+                .with_client(async |client| Ok(resume.check_other_master(client, &step).await))
+            {
                 Ok(check_result) => check_result?,
                 Err(_) => print_warnings([format!(
                     "some of these tasks were submitted to {name}, which does not answer; they may run there too"
                 )]),
             }
         }
-        Ok(resume)
+        resume.decide_one(step).map(|step| (step.plan, step.notes))
     }
 
     /// Prints the tasks of a dry run. Contacts the master only for inputs that are stored at sites.

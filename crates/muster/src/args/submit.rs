@@ -2,16 +2,16 @@
 
 use clap::Args;
 use muster_plan::ensemble::EnsembleSpec;
+use muster_plan::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
-use muster_proto::task::InPlace;
-use muster_session::run::{RunPlan, table_digest};
-use muster_study::dependency::TaskDependency;
-use muster_study::records::remembered_submits::SubmitContext;
+use muster_session::run::RunPlan;
 use muster_study::records::run_record::RunStart;
 
-use super::failure_limit::{FailureLimit, parse_failure_limit};
-use super::{AfterArgs, MasterAddressArgs, PlanningArgs, ReceiveArgs, TaskArgs, TaskHosts};
+use super::failure_limit::{FailureLimit, HaltCondition, parse_failure_limit};
+use super::{
+    AfterArgs, MasterAddressArgs, PlanningArgs, ReceiveArgs, RecordedCommand, TaskArgs, TaskHosts,
+};
 
 /// Submit tasks to a running master and print their ids
 #[derive(Args, Debug)]
@@ -50,53 +50,33 @@ pub struct SubmitArgs {
     pub receive: ReceiveArgs,
 }
 
-impl SubmitArgs {
-    /// Returns the ensemble that the options describe. The output directory may contain
-    /// placeholders, so it is added to `result_paths`, which are expanded for each task.
-    pub fn spec(&self, in_place: Option<InPlace>) -> EnsembleSpec {
-        let output_dir = os_text::encode(self.receive.output_dir().as_os_str().as_encoded_bytes());
-        let mut spec = EnsembleSpec {
-            result_paths: vec![output_dir.into_owned()],
-            ..self.tasks.spec(TaskHosts::Others, in_place)
-        };
-        self.planning.override_options(&mut spec);
-        spec
+impl RecordedCommand for SubmitArgs {
+    fn to_spec(&self) -> Result<(Option<DirectoryMarker>, EnsembleSpec), CommandError> {
+        // With `--in-place`, a marker file lets workers check that they see this same directory.
+        let (marker, in_place) = self.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
+        // The output directory may contain placeholders, which are filled in for each task.
+        let output_dir = os_text::text_of(self.receive.output_dir());
+        let spec = self.tasks.spec(TaskHosts::Others, in_place);
+        Ok((marker, EnsembleSpec { result_paths: vec![output_dir], ..spec }))
     }
 
-    /// Plans the tasks of `spec` for the master `master_name`.
-    ///
-    /// # Errors
-    /// Fails if `spec` is invalid.
-    pub fn plan(&self, spec: &EnsembleSpec, master_name: &str) -> Result<RunPlan, CommandError> {
+    fn to_plan(&self, spec: &EnsembleSpec, master: &str) -> Result<RunPlan, CommandError> {
         let mut plan =
-            RunPlan::new(spec, RunStart { master: master_name.to_owned(), ..RunStart::now(None) })?;
+            RunPlan::new(spec, RunStart { master: master.to_owned(), ..RunStart::now(None) })?;
         plan.has_output_dir = self.receive.output_dir.is_some();
-        plan.start.table = self.tasks.has_table().then(|| table_digest(&plan.ensemble));
+        if let Some(command) = self.on_done.as_ref().filter(|_| plan.ensemble.task_count() > 0) {
+            plan.add_on_done(command);
+        }
         Ok(plan)
     }
 
-    /// Returns the tasks' environment variables, and the tasks that they wait for. Selectors such
-    /// as `--after last` are resolved by asking the master.
-    ///
-    /// # Errors
-    /// Fails if a selection of predecessors is invalid, or the master is unreachable.
-    pub fn context(
-        &self,
-        spec: &EnsembleSpec,
-        master: &MasterAddressArgs,
-        start: &RunStart,
-    ) -> Result<SubmitContext, CommandError> {
-        let mut predecessors = self.planning.dependencies(&self.after, master, start)?;
-        // Leave out the dependencies of `--input-from`. They name fixed task numbers, so a retry
-        // takes them from the recorded arguments.
-        predecessors.retain(|dependency| match dependency {
-            TaskDependency::Common(common) => common.output().is_none(),
-            TaskDependency::Each(_) => true,
-        });
-        Ok(SubmitContext {
-            environment: spec.settings.environment.clone(),
-            exported: spec.settings.exported.clone(),
-            predecessors,
-        })
+    fn limit_failures(&self, plan: &mut RunPlan) {
+        if let Some(limit) = self.max_fails {
+            HaltCondition::now(limit).add_to(plan);
+        }
+    }
+
+    fn receive_args(&self) -> Option<&ReceiveArgs> {
+        self.wait.then_some(&self.receive)
     }
 }

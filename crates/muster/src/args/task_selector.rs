@@ -20,6 +20,7 @@ use muster_session::Client;
 use muster_session::studies::{complete_last_submit, read_study_of};
 use muster_study::records::last_submit::{LastSubmit, SubmitProgress};
 use muster_study::records::last_wait::LastWaits;
+use muster_study::records::run_index::RunIndex;
 use muster_study::records::submitted_tasks::SubmitHistory;
 use muster_study::study::Study;
 
@@ -177,6 +178,23 @@ pub async fn read_study(client: &Client, name: &str) -> Result<Study, CommandErr
     let study = read_study_of(client, &current_directory()).await?;
     let nothing = || BadSelector::NoLast { name: name.to_owned(), word: ".", origin: "directory" };
     Ok(study.is_in_project().then_some(study).ok_or_else(nothing)?)
+}
+
+/// Returns whether the current directory has named steps, and nothing that was submitted to a project.
+///
+/// # Errors
+/// Fails if a record is unreadable.
+pub fn is_local_study() -> Result<bool, CommandError> {
+    let mut has_named_step = false;
+    let directory = current_directory();
+    for record in RunIndex::open(&muster_study::dirs::state()?).records_in(&directory).rev() {
+        let start = record?.start;
+        if !start.master.is_empty() {
+            return Ok(false);
+        }
+        has_named_step |= start.step.is_some();
+    }
+    Ok(has_named_step)
 }
 
 /// Returns the working directory in the form that records use.
@@ -345,6 +363,9 @@ pub enum BadSelector {
     /// The selected category has no tasks.
     #[error("no task of the category {name:?} is known")]
     NoCategory { name: String },
+    /// A step was told to wait for its own earlier definition.
+    #[error("the step {name} cannot wait for itself; give the new step another name")]
+    OwnStep { name: String },
     /// Dependencies were given for a local run, which cannot depend on another master's tasks.
     #[error("dependencies need a running master: specify its project with --on")]
     NoMaster,
@@ -375,6 +396,7 @@ impl Diagnostic for BadSelector {
             | BadSelector::NotOne { .. }
             | BadSelector::Unknown { .. }
             | BadSelector::NoCategory { .. }
+            | BadSelector::OwnStep { .. }
             | BadSelector::NoMaster => "MU0311",
             BadSelector::Lost { .. } | BadSelector::Skipped { .. } | BadSelector::EmptyLast => {
                 "MU0319"

@@ -50,7 +50,7 @@ pub struct TaskArgs {
     ///
     /// A command given as one quoted string, for example 'gzip -k {}', is run by bash.
     #[arg(trailing_var_arg = true, required = true, value_name = "COMMAND", value_parser = os_text_parser())]
-    command: Vec<String>,
+    pub command: Vec<String>,
     /// Create one task per number, for example 1-1000, 0-100:5 or 1,5,9; append %10 to run at most
     /// ten at once
     #[arg(long, value_name = "FIRST-LAST[:STEP]", help_heading = "Sources of arguments")]
@@ -252,6 +252,10 @@ pub struct TaskArgs {
     /// Category of the tasks, for run time statistics [default: the program's name]
     #[arg(long, visible_alias = "name", help_heading = "Scheduling")]
     category: Option<String>,
+    /// Name the step. A later command with this name replaces it, and runs only what has changed.
+    /// `@NAME` selects its tasks, and `{@NAME}` in a command stands for their outputs
+    #[arg(long, value_name = "NAME", value_parser = parse_name, conflicts_with = "category")]
+    pub step: Option<String>,
     /// Abort an attempt that exceeds this multiple of its category's mean run time, and retry on
     /// another worker
     #[arg(long, value_name = "MULTIPLE", value_parser = parse_multiple, help_heading = "Scheduling")]
@@ -360,6 +364,8 @@ impl TaskArgs {
             is_verbatim: false,
             map: None,
             is_resumed: false,
+            related_runs: None,
+            recorded_files: Default::default(),
             may_read_stdin: true,
             argument_options: ArgumentOptions {
                 is_null_separated: self.is_null_separated,
@@ -434,6 +440,7 @@ impl TaskArgs {
             priority: self.priority,
             retries: self.retries,
             category: self.category.clone(),
+            step: self.step.clone(),
             fast_abort_percent: self.fast_abort,
             speculate_percent: self.speculate,
             side_effects: self.side_effects,

@@ -26,9 +26,9 @@ use muster_proto::task::InPlace;
 use muster_proto::{Span, TaskId};
 use muster_session::receive::overlaps::report_overlaps;
 use muster_session::run::left_results::note_job_log;
-use muster_session::run::{ResumeNotes, Run, RunPlan, RunPolicy, table_digest};
+use muster_session::run::{ResumeNotes, Run, RunPlan, RunPolicy};
 use muster_session::scratch::{Cleanup, Scratch, command_scratch};
-use muster_session::{Client, MasterUse};
+use muster_session::{Client, FileError, MasterUse};
 use muster_study::dirs;
 use muster_study::records::run_record::RunStart;
 
@@ -37,9 +37,9 @@ use crate::args::failure_limit::{
 };
 use crate::args::values::{os_text_parser, parse_span};
 use crate::args::{
-    AfterArgs, BadSelector, CatalogAddressArgs, EventSource, LAST_RUN, MasterAddressArgs, NoMarker,
-    PlanningArgs, ReceiveArgs, Replay, SubmitArgs, TaskArgs, TaskHosts, read_history,
-    refuse_late_option, refuse_unread_input,
+    AfterArgs, CatalogAddressArgs, EventSource, LAST_RUN, MasterAddressArgs, NoMarker,
+    PlanningArgs, RecordedCommand, TaskArgs, TaskHosts, read_history, refuse_late_option,
+    refuse_unread_input,
 };
 use crate::output::{
     PrintStyle, ProgressPrinter, RunPrinter, StreamFormat, Streams, hint_at_expanded_input,
@@ -135,41 +135,34 @@ pub struct RunArgs {
 
 /// Plans the tasks and runs them. When resuming an earlier run, it skips the kept tasks.
 pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
-    let (_marker, in_place) = args.mark_directory()?.unzip();
-    let spec = args.spec(in_place)?;
+    let (_marker, mut spec) = args.to_spec()?;
     let planning = &args.planning;
     let master = args.running_master();
-    args.check_nodes(&spec.command)?;
-    let job_log = JobLogPath::new(args.joblog.as_deref(), &spec.command)?;
-    let is_typed = planning.replay.is_none();
-    if is_typed {
-        refuse_late_option::<RunArgs>(&spec.command)?;
-    }
-    let mut plan = args.plan(&spec, &job_log)?;
-    if is_typed {
-        refuse_unread_input()?;
-    }
-    if planning.is_plain_dry_run() {
+    refuse_late_option::<RunArgs>(&spec.command)?;
+    let named_steps = planning.prepare(&mut spec)?;
+    let job_log = args.job_log()?;
+    let mut plan =
+        args.to_plan(&spec, args.on.as_ref().or(args.master.as_ref()).map_or("", String::as_str))?;
+    refuse_unread_input()?;
+    if planning.dry_run && !spec.is_resumed {
         return planning.print_tasks(plan, &spec, &master);
     }
-    if plan.ensemble.task_count() == 0 {
+    if plan.ensemble.task_count() == 0 && spec.options.step.is_none() {
         if !args.quiet {
             eprintln!(" no arguments, so nothing to do");
         }
         return Ok(ExitCode::Success);
     }
-    if args.is_embedded() && !args.after.is_empty() {
-        return Err(BadSelector::NoMaster.into());
-    }
-    let dependencies = planning.dependencies(&args.after, &master, &plan.start)?;
-    plan.ensemble_mut().set_dependencies(dependencies)?;
-    let logged_outcomes = job_log.read(&plan.ensemble, planning.tasks_to_skip())?;
-    let kept_tasks = planning.complete(&mut plan, &master, &args.after, &logged_outcomes)?;
+    args.after.add_to(&mut plan, named_steps, &master)?;
+    let logged = spec.is_resumed.then(|| job_log.read(&plan.ensemble, planning.resume_changed));
+    let (mut plan, kept_tasks) =
+        planning.complete(plan, &master, logged.transpose()?, args.quiet)?;
     if planning.dry_run {
         report_kept(&kept_tasks, ExitCode::Success);
         return planning.print_tasks(plan, &spec, &master);
     }
     if plan.ensemble.task_count() == 0 {
+        plan.record_without_tasks()?;
         // The resume skips every task. Record the skipped tasks anyway, so that a later `--after
         // here` (the latest tasks from this directory) finds them.
         if let Some(mut skipped) = plan.skipped_tasks_as_submit() {
@@ -184,22 +177,10 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
         }
         return Ok(report_kept(&kept_tasks, ExitCode::Success));
     }
-    if args.shuf {
-        plan.ensemble_mut().shuffle();
-    }
-    let runtime = runtime()?;
     let hint = hint_at_expanded_input(&spec, &plan.ensemble);
-    let exit = runtime.block_on(execute(args, plan, &job_log, &kept_tasks));
+    let exit = args.run_plan(plan, &kept_tasks);
     print_warnings(hint.filter(|_| matches!(exit, Ok(ExitCode::Failed))));
-    // Shut down without waiting for a thread that may still be hashing a file.
-    runtime.shutdown_background();
-    exit.inspect(|exit| run_on_done(args.on_done.as_deref(), *exit))
-}
-
-/// Runs the unfinished tasks of a recorded `muster run`.
-pub fn replay(mut args: RunArgs, replay: Replay) -> Result<ExitCode, CommandError> {
-    args.planning.replay = Some(replay);
-    run(&args)
+    exit
 }
 
 /// Starts or connects to the federation, submits the tasks, and waits for them.
@@ -211,11 +192,9 @@ async fn execute(
 ) -> Result<ExitCode, CommandError> {
     let clock = Clock::start();
     let mut interrupt = Interrupt::listen()?;
-    let log = job_log.open(args.planning.tasks_to_skip())?;
+    let log = job_log.open(&plan.start)?;
     plan.find_undelivered_results(muster_node::task_runner::read_left_results);
-    if let Some(halt) = args.halt_condition().filter(|_| !args.is_embedded()) {
-        halt.add_to(&mut plan);
-    }
+    args.limit_failures(&mut plan);
     let scratch =
         command_scratch(args.cleanup()).inspect(|scratch| note_job_log(scratch, &job_log.path))?;
     let backend = tokio::select! {
@@ -250,7 +229,7 @@ async fn execute(
     }
     printer.summarize(&run.report(), args.quiet);
     let mut exit = completion.as_ref().ok().map(|completion| {
-        summary::print_summary(args, *completion, &printer, kept_tasks);
+        summary::print_summary(args, *completion, &printer);
         report_kept(kept_tasks, completion.exit_code(&printer))
     });
     // Report overlaps: two attempts at one `--in-place` task wrote to the directory at once.
@@ -277,31 +256,73 @@ async fn execute(
     Ok(exit.unwrap_or(ExitCode::Failed))
 }
 
-impl From<RunArgs> for SubmitArgs {
-    /// Converts the options to a `muster submit` with the same commands and files.
-    fn from(run: RunArgs) -> SubmitArgs {
-        SubmitArgs {
-            shows_progress: false,
-            master: run.running_master(),
-            receive: ReceiveArgs {
-                output_dir: Some(local_path(&run.output_dir)),
-                timeout: None,
-                json: false,
-            },
-            tasks: run.tasks,
-            after: run.after,
-            planning: run.planning,
-            on_done: None,
-            wait: false,
-            max_fails: run.max_fails,
-            keep_order: false,
-            tag: false,
-            quiet: false,
+impl RecordedCommand for RunArgs {
+    fn to_spec(&self) -> Result<(Option<DirectoryMarker>, EnsembleSpec), CommandError> {
+        let (marker, in_place) = self.mark_directory()?.unzip();
+        let hosts = if self.is_embedded() { TaskHosts::Own } else { TaskHosts::Others };
+        let mut spec = self.tasks.spec(hosts, in_place);
+        spec.settings.policy.wall_max = self.timeout.or(spec.settings.policy.wall_max);
+        // An allocation is the multi-node batch job in which `--all-nodes` runs.
+        if self.allocation().is_some() {
+            self.adapt_to_nodes(&mut spec.settings);
         }
+        // These directories may contain placeholders, which are filled in for each task.
+        spec.result_paths =
+            Vec::from_iter([&self.output_dir].into_iter().chain(&self.results).cloned());
+        spec.own_files.extend(self.joblog.iter().chain(&self.report).cloned());
+        spec.own_files.extend(self.results.iter().map(local_path));
+        self.check_nodes(&spec.command)?;
+        Ok((marker, spec))
+    }
+
+    fn to_plan(&self, spec: &EnsembleSpec, master: &str) -> Result<RunPlan, CommandError> {
+        let start =
+            RunStart { master: master.to_owned(), ..RunStart::now(Some(&self.job_log()?.path)) };
+        let mut plan = RunPlan::new(spec, start)?;
+        // The report is Muster's own file, so a resume must not list it as changed.
+        plan.start
+            .own_files
+            .extend(self.report.as_ref().map(|path| plan.start.recorded_path(path)));
+        print_warnings(plan.ensemble.take_warnings());
+        plan.ensemble.check_outputs_writable(&plan.output_dir)?;
+        Ok(plan)
+    }
+
+    fn limit_failures(&self, plan: &mut RunPlan) {
+        if let Some(halt) = self.halt_condition().filter(|_| !self.is_embedded()) {
+            halt.add_to(plan);
+        }
+    }
+
+    fn is_run(&self) -> bool {
+        true
+    }
+
+    fn execute(&self, plan: RunPlan) -> Result<ExitCode, CommandError> {
+        self.run_plan(plan, &ResumeNotes::default())
     }
 }
 
 impl RunArgs {
+    fn run_plan(
+        &self,
+        mut plan: RunPlan,
+        kept_tasks: &ResumeNotes,
+    ) -> Result<ExitCode, CommandError> {
+        if self.shuf {
+            plan.ensemble_mut().shuffle();
+        }
+        let runtime = runtime()?;
+        let exit = runtime.block_on(execute(self, plan, &self.job_log()?, kept_tasks));
+        // Shut down without waiting for a thread that may still be hashing a file.
+        runtime.shutdown_background();
+        exit.inspect(|exit| run_on_done(self.on_done.as_deref(), *exit))
+    }
+
+    fn job_log(&self) -> Result<JobLogPath, FileError> {
+        JobLogPath::new(self.joblog.as_deref(), &self.tasks.command)
+    }
+
     /// Creates the marker by which workers recognise this directory, if the tasks run in it.
     fn mark_directory(&self) -> Result<Option<(DirectoryMarker, InPlace)>, NoMarker> {
         if !self.is_embedded() {
@@ -319,49 +340,12 @@ impl RunArgs {
         marker.map(Some).map_err(NoMarker)
     }
 
-    fn spec(&self, in_place: Option<InPlace>) -> Result<EnsembleSpec, CommandError> {
-        let hosts = if self.on.is_some() || self.master.is_some() {
-            TaskHosts::Others
-        } else {
-            TaskHosts::Own
-        };
-        let mut spec = self.tasks.spec(hosts, in_place);
-        spec.settings.policy.wall_max = self.timeout.or(spec.settings.policy.wall_max);
-        // An allocation is the multi-node batch job in which `--all-nodes` runs.
-        if self.allocation().is_some() {
-            self.adapt_to_nodes(&mut spec.settings);
-        }
-        // These directories may contain placeholders, which are filled in for each task.
-        spec.result_paths =
-            Vec::from_iter([&self.output_dir].into_iter().chain(&self.results).cloned());
-        spec.own_files.extend(self.joblog.iter().chain(&self.report).cloned());
-        spec.own_files.extend(self.results.iter().map(local_path));
-        self.planning.override_options(&mut spec);
-        Ok(spec)
-    }
-
     fn cleanup(&self) -> Cleanup {
         if self.keep { Cleanup::Keep } else { Cleanup::Remove }
     }
 
     fn halt_condition(&self) -> Option<HaltCondition> {
         self.max_fails.map(HaltCondition::now).or(self.halt)
-    }
-
-    fn plan(&self, spec: &EnsembleSpec, job_log: &JobLogPath) -> Result<RunPlan, CommandError> {
-        let master = self.on.clone().or(self.master.clone()).unwrap_or_default();
-        let mut plan =
-            RunPlan::new(spec, RunStart { master, ..RunStart::now(Some(&job_log.path)) })?;
-        // The report is Muster's own file, so a resume must not list it as changed.
-        plan.start
-            .own_files
-            .extend(self.report.as_ref().map(|path| plan.start.recorded_path(path)));
-        // A table is a file with one row of arguments per task.
-        plan.start.table =
-            (self.tasks.has_table() && !self.is_embedded()).then(|| table_digest(&plan.ensemble));
-        print_warnings(plan.ensemble.take_warnings());
-        plan.ensemble.check_outputs_writable(&plan.output_dir)?;
-        Ok(plan)
     }
 
     fn is_embedded(&self) -> bool {

@@ -253,8 +253,8 @@ impl RunSummary<'_> {
             for (run, one) in BTreeMap::from_iter(row.tries.iter().map(|one| (one.run, one))) {
                 let summary = &mut summaries[run];
                 summary.tasks.extend(one.number.map(|number| (number, one)));
+                summary.own.add(one.state);
                 if !inheriting.contains(&run) {
-                    summary.own.add(one.state);
                     summary.rows.add(row.current().state);
                 }
             }

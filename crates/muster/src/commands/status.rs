@@ -1,5 +1,6 @@
 //! `muster status`: shows the progress of a project, its failures, why tasks wait, and its workers.
 
+mod steps;
 mod text;
 
 use std::cmp::Reverse;
@@ -36,6 +37,9 @@ use crate::task_list::{ListFormat, print_tasks};
 /// Show a project's progress, failures and workers, and why tasks are waiting
 #[derive(Args, Debug)]
 pub struct StatusArgs {
+    /// Give `.` for a line about each step of this directory, even while the project is down
+    #[arg(value_name = ".", value_parser = [".", "./"], hide_possible_values = true, conflicts_with_all = ["tasks", "watch", "verbose"])]
+    study: Option<String>,
     #[command(flatten)]
     master: MasterAddressArgs,
     /// List tasks instead of the summary. List all tasks, those of the study in this directory (.),
@@ -74,6 +78,9 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
 }
 
 fn print_status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
+    if args.study.is_some() {
+        return steps::print_steps(&args.master, args.json);
+    }
     let master = args.master.with_runs();
     if let Some(tasks) = &args.tasks {
         let format = match (args.json, args.csv) {

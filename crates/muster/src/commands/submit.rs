@@ -3,7 +3,6 @@
 use std::io::{self, Write};
 
 use muster_host::output::print_warnings;
-use muster_plan::in_place::MarkerLifetime;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task::{Argv, TaskBody};
 use muster_proto::task_set::TaskRange;
@@ -14,8 +13,9 @@ use muster_session::run::{LoggedEnds, RunPlan};
 use muster_study::records::submitted_tasks::sync_runs;
 use serde_json::json;
 
-use crate::args::failure_limit::HaltCondition;
-use crate::args::{RECONNECT_TIMEOUT, format_ranges, refuse_late_option, refuse_unread_input};
+use crate::args::{
+    RECONNECT_TIMEOUT, RecordedCommand as _, format_ranges, refuse_late_option, refuse_unread_input,
+};
 use crate::error::InvalidOptions;
 use crate::output::{hint_at_expanded_input, report_kept, report_nothing_to_run, warn_of_excluded};
 use crate::receive::{People, WaitSelection, Waiter};
@@ -25,42 +25,27 @@ pub use crate::args::SubmitArgs;
 
 /// Plans and submits the tasks. With `--wait`, also waits for them.
 pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
-    // A recorded command line may come from a release that ignored the option.
-    if args.receive.timeout.is_some() && !args.wait && args.planning.replay.is_none() {
+    if args.receive.timeout.is_some() && !args.wait {
         return Err(InvalidOptions(
             "--timeout limits only the wait of --wait; use --time-limit to limit each task".into(),
         )
         .into());
     }
-    // With `--in-place`, a marker file lets workers check that they see this same directory.
-    let (_marker, in_place) = args.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
-    let spec = args.spec(in_place);
+    let (_marker, mut spec) = args.to_spec()?;
     let planning = &args.planning;
     // A dry run also works if no master is selected.
     let master_name =
         args.master.name().or_else(|error| planning.dry_run.then(String::new).ok_or(error))?;
-    let is_typed = planning.replay.is_none();
-    if is_typed {
-        refuse_late_option::<SubmitArgs>(&spec.command)?;
-    }
-    let mut plan = args.plan(&spec, &master_name)?;
-    if is_typed {
-        refuse_unread_input()?;
-    }
-    let context = args.context(&spec, &args.master, &plan.start)?;
+    refuse_late_option::<SubmitArgs>(&spec.command)?;
+    let named_steps = planning.prepare(&mut spec)?;
+    let mut plan = args.to_plan(&spec, &master_name)?;
+    refuse_unread_input()?;
     print_warnings(plan.ensemble.take_warnings());
-    plan.ensemble_mut().set_dependencies(
-        context.predecessors.iter().cloned().chain(args.after.outputs()).collect(),
-    )?;
+    args.after.add_to(&mut plan, named_steps, &args.master)?;
     print_warnings(plan.ensemble.surplus_predecessors_warning());
-    plan.start.context = Some(context);
     let were_tasks_requested = plan.ensemble.task_count() > 0;
-    if let Some(command) = args.on_done.as_ref().filter(|_| were_tasks_requested) {
-        plan.add_on_done(command);
-    }
-    // When resuming, `complete` removes from the plan the tasks that are kept from the earlier run.
-    let kept_tasks =
-        planning.complete(&mut plan, &args.master, &args.after, &LoggedEnds::default())?;
+    let logged = spec.is_resumed.then(LoggedEnds::default);
+    let (plan, kept_tasks) = planning.complete(plan, &args.master, logged, args.quiet)?;
     if planning.dry_run {
         report_kept(&kept_tasks, ExitCode::Success);
         return planning.print_tasks(plan, &spec, &args.master);
@@ -89,9 +74,7 @@ async fn send(
     client: &Client,
     mut plan: RunPlan,
 ) -> Result<ExitCode, CommandError> {
-    if let Some(limit) = args.max_fails {
-        HaltCondition::now(limit).add_to(&mut plan);
-    }
+    args.limit_failures(&mut plan);
     client.check_room(estimate_size(args, &plan)).await?;
     warn_of_excluded(client, plan.ensemble.excluded()).await;
     let mut waiter =

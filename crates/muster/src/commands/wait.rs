@@ -1,6 +1,7 @@
 //! `muster wait`: waits for tasks and downloads their outputs.
 
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -10,13 +11,14 @@ use muster_proto::wire::KnownState;
 use muster_proto::{Role, TaskId};
 use muster_session::studies::read_studies_of_runs;
 use muster_session::{Client, ClientError, to_ranges};
+use muster_study::records::recorded_run::Detail;
 use muster_study::records::submitted_tasks::SubmittedTasks;
-use muster_study::study::History;
+use muster_study::study::{History, Study};
 use tokio::time::timeout;
 
 use crate::args::{
     MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, TaskSelector, check_not_reissued,
-    current_directory, read_study,
+    current_directory, is_local_study, read_study,
 };
 use crate::output::run_on_done;
 use crate::receive::{
@@ -56,6 +58,11 @@ pub struct WaitArgs {
 
 /// Waits until every selected task has an outcome.
 pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
+    if matches!(TaskSelector::parse(&args.selector.join(",")), Ok(TaskSelector::Study))
+        && is_local_study()?
+    {
+        return wait_for_local_steps(args);
+    }
     let master_name = args.master.name()?;
     let selector = args.selector.join(",");
     let filter = TaskFilter::parse(&selector, &args.master)?;
@@ -88,6 +95,36 @@ pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
         run_on_done(args.on_done.as_deref(), exit);
     }
     exit
+}
+
+/// Judges a study whose steps all ran locally, once their commands have ended.
+fn wait_for_local_steps(args: &WaitArgs) -> Result<ExitCode, CommandError> {
+    let limit = args.receive.timeout.map_or(Duration::MAX, |span| Duration::from_micros(span.0));
+    let started = Instant::now();
+    let study = loop {
+        let study = Study::from_records(&current_directory(), Detail::States)?;
+        if args.discard || study.wanted_rows().all(|row| row.current().state != KnownState::Open) {
+            break study;
+        } else if started.elapsed() > limit {
+            return Ok(ExitCode::TimedOut);
+        }
+        std::thread::sleep(LOCAL_POLL_INTERVAL);
+    };
+    if args.discard {
+        study.dismiss(|row| row.is_in_project && row.current().is_unsuccessful())?;
+        return Ok(ExitCode::Success);
+    }
+    let open = study.wanted_rows().filter(|row| row.is_stale || row.current().is_unsuccessful());
+    let steps = BTreeSet::from_iter(open.map(|row| row.step));
+    for step in &steps {
+        eprintln!(
+            " {} is incomplete or outdated; `muster retry .` brings it up to date",
+            study.describe_step(*step)
+        );
+    }
+    let exit = if steps.is_empty() { ExitCode::Success } else { ExitCode::Failed };
+    run_on_done(args.on_done.as_deref(), exit);
+    Ok(exit)
 }
 
 impl WaitArgs {
@@ -151,7 +188,7 @@ async fn discard(
     if filter.is_study() {
         let study = read_study(client, master_name).await?;
         study.dismiss(|row| {
-            row.is_in_project && !row.is_replaced() && row.current().is_unsuccessful()
+            row.is_in_project && row.is_wanted() && row.current().is_unsuccessful()
         })?;
         study.dismiss_unlisted()?;
     } else if matches!(TaskSelector::parse(selector), Ok(TaskSelector::Ranges(_))) {
@@ -178,5 +215,6 @@ async fn discard(
     Ok(ExitCode::Success)
 }
 
+const LOCAL_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long an interrupted or timed-out `wait` may take to acknowledge the results it received.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! Reports the tasks that `--resume` keeps.
+//! Reports the tasks that a resume keeps or refuses.
 
 use muster_host::output::print_warnings;
 use muster_plan::syntax::Syntax;
@@ -8,10 +8,11 @@ use muster_session::run::ResumeNotes;
 
 /// Reports the kept tasks, and returns the command's exit code.
 ///
-/// Success becomes failure in two cases: a kept task had failed in the earlier run, or its output
-/// was stored at a site and cannot be restored (`has_blocked_output`).
+/// Success becomes failure if a row is refused, a kept task had failed in the earlier run, or its
+/// output was stored at a site and cannot be restored.
 pub fn report_kept(kept: &ResumeNotes, exit: ExitCode) -> ExitCode {
     print_warnings(kept.warnings(Syntax::CommandLine));
+    kept.refusals().iter().for_each(|line| eprintln!(" {line}"));
     if kept.unrepeated > 0 {
         eprintln!(
             " kept the older results of {}: run {run} was interrupted before it repeated them; `muster retry --run {run}` does that",
@@ -25,22 +26,14 @@ pub fn report_kept(kept: &ResumeNotes, exit: ExitCode) -> ExitCode {
             counted(kept.failed, "task")
         );
     }
-    if exit == ExitCode::Success && (kept.failed > 0 || kept.has_blocked_output) {
-        ExitCode::Failed
-    } else {
-        exit
-    }
+    let is_incomplete = kept.failed > 0 || kept.has_blocked_output || !kept.refused.is_empty();
+    if exit == ExitCode::Success && is_incomplete { ExitCode::Failed } else { exit }
 }
 
-/// Reports that a resume has nothing to run. Says "all tasks are done" only if there are no
-/// warnings.
+/// Reports that a resume has nothing to run, unless that leaves something open.
 pub fn report_nothing_to_run(kept: &ResumeNotes) {
-    if kept.failed == 0 {
-        let summary = if kept.warnings(Syntax::CommandLine).is_empty() {
-            "all tasks are done"
-        } else {
-            "no tasks were rerun"
-        };
-        eprintln!(" {summary}{}", kept.describe_older_tasks());
+    if kept.failed == 0 && kept.refused.is_empty() && kept.warnings(Syntax::CommandLine).is_empty()
+    {
+        eprintln!(" all tasks are done");
     }
 }

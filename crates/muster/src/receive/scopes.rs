@@ -14,9 +14,10 @@ use muster_proto::wire::KnownState;
 use muster_session::Client;
 use muster_study::dirs;
 use muster_study::records::last_wait::{LastWaits, WaitScope};
+use muster_study::records::recorded_run::EntryReader;
 use muster_study::records::run_index::RunIndex;
 use muster_study::records::submitted_tasks::{SubmitHistory, SubmittedTasks};
-use muster_study::study::{Row, RowStates, Study};
+use muster_study::study::{RowStates, Study};
 use tokio::time::sleep;
 
 use super::Waiter;
@@ -147,25 +148,6 @@ impl Waiter<'_> {
             verdict.all_tasks().difference(&current).difference(self.run.received());
         self.download(&find_pending(client, &foreign_retries, selection.people).await?, None)
             .await?;
-        let abandoned = study.tasks_where(|one| one.state == KnownState::Open).difference(&current);
-        if !abandoned.is_empty() {
-            self.closing_notes.push(format!(
-                "warning: {}: unfinished, although later tasks write the same outputs; `muster cancel {}` stops them",
-                abandoned.describe(),
-                abandoned.to_selector()
-            ));
-        }
-        let replaced = study.rows.iter().filter(|row| row.is_replaced()).map(Row::current);
-        let replaced = replaced.filter(|one| one.state == KnownState::Failed);
-        let replaced =
-            TaskSet::of(replaced.filter_map(|one| one.task)).intersection(self.run.received());
-        if !replaced.is_empty() {
-            self.closing_notes.push(format!(
-                "{}: failed, but replaced by later tasks that write the same files; `muster retry {}` runs them anyway",
-                replaced.describe(),
-                replaced.to_selector()
-            ));
-        }
         let collected = study.tasks_where(|one| {
             one.state == KnownState::Done
                 && (one.end.is_none() || one.is_elsewhere)
@@ -177,20 +159,14 @@ impl Waiter<'_> {
             self.closing_notes
                 .push(format!("{tasks}: done, but the results were collected elsewhere"));
         }
-        let doubts = [
-            (
-                study.find_overlapped_corrections()?,
-                "started while an earlier task for the same outputs still ran in place, which may have overwritten them; repeat the command with --resume-changed",
-            ),
-            (
-                study.find_outdated_steps()?,
-                "ran before an earlier step ran again, so the results may be outdated; submit the later steps again",
-            ),
-        ];
-        for (tasks, doubt) in doubts.iter().filter(|(tasks, _)| !tasks.is_empty()) {
-            self.closing_notes.push(format!("warning: {}: {doubt}", tasks.describe()));
+        verdict.add_stale(study);
+        let mut reader = EntryReader::default();
+        let mut deleted = Vec::new();
+        for row in study.wanted_rows() {
+            deleted.extend(study.deleted_outputs(row, &mut reader)?);
         }
-        let deleted = study.find_deleted_outputs()?;
+        deleted.sort();
+        deleted.dedup();
         if !deleted.is_empty() {
             self.closing_notes.push(format!(
                 "{} of successful tasks missing: {}; repeat their command with --resume-changed to make them again",

@@ -16,7 +16,7 @@ use muster_session::Client;
 use muster_session::studies::{load_standings, read_studies_of_runs};
 use muster_study::records::last_wait::WaitScope;
 use muster_study::records::submitted_tasks::SubmittedTasks;
-use muster_study::study::{History, RowStates, Standings};
+use muster_study::study::{History, RowStates, Standings, Study};
 use tokio::time::sleep;
 
 use crate::output::print;
@@ -29,6 +29,9 @@ pub struct Verdict {
     ended: BTreeMap<(bool, KnownState), TaskSet>,
     /// See [`RowStates::without_task`].
     without_task: BTreeMap<(u64, KnownState), u64>,
+    /// The number of successful rows that have not used the present results of their predecessors, by
+    /// their step.
+    stale: BTreeMap<String, u64>,
 }
 
 impl Verdict {
@@ -60,6 +63,16 @@ impl Verdict {
         let external = scopes.iter().flat_map(|scope| scope.external.iter().copied());
         verdict.await_ends(client, &external.collect()).await?;
         Ok(verdict)
+    }
+
+    /// Adds the rows of a study that are older than their predecessors.
+    pub fn add_stale(&mut self, study: &Study) {
+        for row in study
+            .wanted_rows()
+            .filter(|row| row.is_stale && row.current().state == KnownState::Done)
+        {
+            *self.stale.entry(study.describe_step(row.step)).or_default() += 1;
+        }
     }
 
     /// Adds tasks of the caller whose state is known.
@@ -166,6 +179,13 @@ impl Verdict {
                 }
             };
             eprintln!(" run {run}: {} {outcome}; see `muster runs {run}`", counted(count, "task"));
+        }
+        for (step, count) in &self.stale {
+            exit = ExitCode::Failed;
+            eprintln!(
+                " {step}: {} outdated, because an earlier step has run again or changed; `muster retry .` brings the study up to date",
+                counted(count, "row")
+            );
         }
         Ok(exit)
     }

@@ -54,15 +54,15 @@ class Ensemble:
 
     With ``max_fails=3`` or ``max_fails="5%"``, the remaining tasks are cancelled when more tasks than that have failed.
 
-    Each call is recorded, like ``muster run``. With ``resume=True`` (or ``"changed"``), only the tasks run
-    that are new, have not succeeded, or whose inputs or outputs have changed. ``resume="failed"`` keeps
-    every success. The other tasks return their earlier results, and tasks that a project still has are
-    continued.
+    Each call is recorded, like ``muster run``. With ``resume=True``, only the tasks run that are new, have
+    not succeeded, or whose inputs or outputs have changed. The other tasks return their earlier results, and
+    tasks that a project still has are continued. ``step="NAME"`` does the same, and names the call like
+    ``muster run --step``.
 
     A parameter may have the name of one of these options: ``input``, ``unpack``, ``url``, ``piece``, ``output``,
     ``output_on_success``, ``output_on_failure``, ``output_at_site``, ``output_to``, ``allocation``, ``jobs``, ``delay``, ``feature``,
     ``checkpoint_every``, ``keep_failed``, ``speculate``, ``side_effects``, ``env_all``, ``shell``, ``after_each``, ``after_end``,
-    ``after_failure``, ``exclude``, ``exclude_input``, ``nodes``, ``sandbox``, ``resume``, ``max_fails`` and ``input_from``. Such a keyword
+    ``after_failure``, ``exclude``, ``exclude_input``, ``nodes``, ``sandbox``, ``resume``, ``step``, ``max_fails`` and ``input_from``. Such a keyword
     is a parameter if a placeholder uses it, or if it has a list where the option takes one value. ``{}`` uses all keywords, so
     write ``{name}`` in a command that has these options. Lists of files are named ``inputs`` and ``outputs``.
     """

@@ -20,9 +20,9 @@ _RESERVED = frozenset(
     "allow_unchanged grace software checkpoint after cases link output_dir".split()
 )
 #: Keywords that are options unless they are used as parameters.
-_SHARED = frozenset({*inspect.signature(Task.__init__).parameters, "after_each", "resume", "max_fails"}) - {"self", "command"} - _RESERVED
+_SHARED = frozenset({*inspect.signature(Task.__init__).parameters, "after_each", "resume", "max_fails", "step"}) - {"self", "command"} - _RESERVED
 #: The shared keywords that take a single value. A list makes them parameters.
-_SINGLE = _SHARED & {"key", "shell", "resume", "max_fails", *_options.NAMES} - set(_options.REPEATED)
+_SINGLE = _SHARED & {"key", "shell", "resume", "max_fails", "step", *_options.NAMES} - set(_options.REPEATED)
 
 
 def warn(messages: Iterable[str]) -> None:

@@ -40,6 +40,11 @@ class MapCall:
         output_dir = common.pop("output_dir", None)
         output_dir = None if output_dir is None else os.fspath(output_dir)
         after_each, resume = common.pop("after_each", None), common.pop("resume", None)
+        step = common.pop("step", None)
+        if step is not None:
+            if not isinstance(step, str) or common.get("category") is not None:
+                raise ValueError(f"step must be a name, which is also the category, not {step!r}. To use it as a parameter, write {{step}}")
+            common["category"], resume = step, resume or True
         own_predecessors = [] if after_each is None else task_list(after_each)
         if after_each is not None and len(own_predecessors) != len(rows):
             raise ValueError(f"after_each has {len(own_predecessors)} tasks, and this ensemble has {len(rows)}")
@@ -64,6 +69,7 @@ class MapCall:
                 "command": [command] if isinstance(command, str) else command_text(command),
                 "is_line": self._is_line,
                 "is_resumed": bool(resume),
+                "step": step,
                 "names": names,
                 "formats": formats,
                 "rows": [[_as_text(row.get(name, "")) for name in names] + format_values(formats, row) for row in rows],
@@ -186,7 +192,6 @@ class MapCall:
         predecessors = [_predecessors(task) for task in tasks]
         steps = frozenset(step for others in predecessors for other in others for step in other._steps)
         submission = {
-            "resume": self._resume,
             "is_repeatable": not predecessors[0] and (queue.is_local or queue._is_connected),
             # A predecessor without a record has just run.
             "predecessor_runs": [max((other._run or sys.maxsize for other in others), default=0) for others in predecessors],
@@ -254,15 +259,15 @@ def _fill(planned: PlannedMap, row: int, value: Any) -> Any:
     return value
 
 
-def _parse_resume(value: object, tasks: Sequence[Task]) -> str | None:
-    """Returns ``"changed"``, ``"failed"``, or ``None`` if all tasks run."""
+def _parse_resume(value: object, tasks: Sequence[Task]) -> bool:
+    """Returns whether earlier results are kept."""
     if not value:
-        return None
+        return False
     if value not in (True, "changed", "failed"):
         raise ValueError(f'resume must be True, "changed" or "failed", not {value!r}. To use it as a parameter, write {{resume}}')
     if any(task.output_at_site or task.output_to or _files.AT_SITE in task.outputs.values() for task in tasks):
         raise ValueError("resume cannot return the results of outputs that stay at a site: use key= instead")
-    return "failed" if value == "failed" else "changed"
+    return True
 
 
 def _check_shared_limits(tasks: list[Task]) -> None:

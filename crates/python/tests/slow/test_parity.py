@@ -25,7 +25,7 @@ from conftest import until
 DIFFERENCES = {
     # errors/MU0507.md: a command is refused if two of its tasks declare the same output file.
     "accepts equal output files": {"map", "queue"},
-    # reference/results.md, "Maps in Python": there is no run to list, resume or retry, so the script selects the tasks itself.
+    # tasks/reruns.md, "Maps in Python": there is no run to list, resume or retry, so the script selects the tasks itself.
     "has no record": {"queue"},
     # guides/python.md, "Several steps": the script lists the inputs and gives them their names in the sandbox.
     "uploads only declared inputs": {"queue"},

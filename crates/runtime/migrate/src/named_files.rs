@@ -20,10 +20,9 @@ pub fn last_wait(state: &Path, master: MasterId, name: &str) -> Option<(u8, bool
     Some((code.parse().ok()?, code == text))
 }
 
-/// Returns the submits to the master `name`, as JSON in the current format, and the tasks that they
-/// retried. Skips a submit unless `numbering` shows that the current master issued its task ids.
-pub fn submits(state: &Path, name: &str, numbering: &Numbering) -> (Vec<Value>, BTreeSet<TaskId>) {
-    let mut submits = Vec::new();
+/// Returns the tasks that submits to the master `name` have retried. Skips a submit unless `numbering`
+/// shows that the current master issued its task ids.
+pub fn retried_tasks(state: &Path, name: &str, numbering: &Numbering) -> BTreeSet<TaskId> {
     let mut retried = BTreeSet::new();
     let mut is_at_master = true;
     let text = read(state, "submitted", &format!("{name}.submits")).unwrap_or_default();
@@ -34,15 +33,12 @@ pub fn submits(state: &Path, name: &str, numbering: &Numbering) -> (Vec<Value>, 
                     tasks.runs.iter().all(|(first, ..)| numbering.is_issued(*first))
                         && tasks.last.is_none_or(|last| numbering.contains(last))
                 });
-                if is_at_master {
-                    submits.push(submit);
-                }
             }
             Line::Retried(tasks) if is_at_master => retried.extend(tasks),
             Line::Retried(_) => {}
         }
     }
-    (submits, retried)
+    retried
 }
 
 #[derive(Deserialize)]

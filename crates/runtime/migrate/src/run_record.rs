@@ -41,6 +41,13 @@ pub fn convert_entry(line: &mut Value, recorded_path: &dyn Fn(&str) -> String) {
     entry["ended_ms"] = entry["delivered_ms"].as_u64().unwrap_or(0).into();
 }
 
+/// Returns the variables in the note that releases up to 0.7 stored with a submit at its master.
+pub fn variables_in_note(note: &[u8]) -> Option<Value> {
+    let [_directory, _arguments, _table, context]: [Value; 4] =
+        serde_json::from_slice(note).ok()?;
+    Some(context)
+}
+
 /// What a task entry without fingerprints says about all the task's inputs.
 #[derive(Clone, Debug, Deserialize)]
 pub struct InputSummary {

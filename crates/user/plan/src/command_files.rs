@@ -89,6 +89,11 @@ impl CommandFiles {
         }
     }
 
+    /// Forgets what has been read of directories, because their entries have changed.
+    pub(crate) fn forget_listings(&mut self) {
+        self.listings = Listings::below(".");
+    }
+
     /// Checks that every file that has been searched for so far can be uploaded.
     ///
     /// # Errors

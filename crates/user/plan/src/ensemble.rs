@@ -25,10 +25,11 @@ mod seen_directory;
 mod site_inputs;
 mod spec;
 mod step_merges;
+mod step_outputs;
 mod task_identities;
 mod task_versions;
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -39,11 +40,11 @@ use muster_proto::task::{
     Argv, Command, FileRef, InPlace, InputFile, OutputFile, OutputLocation, ReturnWhen, TaskBody,
     Template, WHOLE_DIRECTORY,
 };
-use muster_proto::task_set::TaskSet;
-use muster_proto::{Digest, Resources, SourceUrl, os_text};
+use muster_proto::{Digest, RelPath, Resources, SourceUrl, os_text};
 use muster_store::glob::{ExcludedPaths, is_pattern};
 use muster_study::dependency::TaskDependency;
 use muster_study::records::deliveries::Deliveries;
+use muster_study::records::run_record::ArgumentFiles;
 use rustix::fs::Access;
 
 use crate::arguments::{ArgumentSources, CommandPattern, PlaceholderText, Row};
@@ -125,13 +126,17 @@ pub struct Ensemble {
     passed_files: passed_files::PassedFiles,
     /// The tasks of earlier runs on which these tasks depend, directly or indirectly.
     steps: step_merges::StepGraph,
-    /// Predecessors that need not succeed, for example because a rerun has replaced them.
-    skipped_predecessors: TaskSet,
     /// Set if the ensemble comes from Python's `map` instead of a command line.
     map: Option<Arc<MapSpec>>,
     /// The working directory and the files that earlier runs downloaded. Set only if the tasks use
     /// checkpoints.
     deliveries: Option<(PathBuf, Deliveries)>,
+    /// The files from which tasks continue, by task number: their names and their local paths.
+    continued_files: HashMap<u64, Vec<(RelPath, PathBuf)>>,
+    /// The name of the step.
+    step: Option<String>,
+    /// The argument files, until they are recorded.
+    pub argument_files: ArgumentFiles,
     /// Set only if the output directory differs per task.
     per_task_output_dirs: Option<in_submit::PerTaskOutputDirs>,
 }
@@ -173,7 +178,7 @@ impl Ensemble {
             check_placeholders(spec, &command.given, &arguments)?;
         }
         let sources = arguments.sources;
-        let category = spec.options.category.clone();
+        let category = spec.options.category.clone().or(spec.options.step.clone());
         let row_options = spec.row_options.iter();
         let row_options =
             row_options.map(|(option, text)| PerRowOption::new(*option, text, &sources));
@@ -213,8 +218,10 @@ impl Ensemble {
             dependencies: Vec::new(),
             passed_files: passed_files::PassedFiles::default(),
             steps: step_merges::StepGraph::default(),
-            skipped_predecessors: TaskSet::default(),
             deliveries: None,
+            continued_files: HashMap::new(),
+            step: spec.options.step.clone(),
+            argument_files: arguments.files,
             map: spec.map.clone(),
             per_task_output_dirs: None,
             inherited_updates: Vec::new(),
@@ -592,6 +599,10 @@ impl Ensemble {
         for NamedFile { path, name } in &named_files {
             sandbox_files.add_path(input_files, name, &local_path(path))?;
         }
+        for (name, path) in self.continued_files.get(&row.number).into_iter().flatten() {
+            sandbox_files.remove(name);
+            sandbox_files.add_path(input_files, name, path)?;
+        }
         let mut predecessor_files = self.row_passed_files(row, &sandbox_row)?;
         predecessor_files.extend(self.directory_updates(row, &predecessor_files)?);
         for option in self.inputs.iter().filter(|option| {
@@ -629,15 +640,6 @@ impl Ensemble {
             progress: None,
             direct_inputs: direct_inputs.into(),
             destinations: self.destinations_of(&sandbox_row)?.into(),
-        })
-    }
-
-    /// Returns the command line of the task at `position` as the master has it, which includes the
-    /// variables that differ between tasks.
-    pub fn submitted_command_of(&self, position: u64) -> Vec<String> {
-        let rows = self.sources.row(position).zip(self.sandbox_row(position));
-        rows.map_or_else(Vec::new, |(row, sandbox_row)| {
-            self.words_with_variables(&row, &sandbox_row)
         })
     }
 

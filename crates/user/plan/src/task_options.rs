@@ -30,7 +30,7 @@ use values::{GpuAmount, check_counted};
 pub use by_name::OptionValue;
 pub use destinations::parse_destinations;
 pub use destinations::split_output_to;
-pub use environment::{InheritedVariables, exported_variables, select_variables};
+pub use environment::{InheritedVariables, exported_variables, select_declared, select_variables};
 pub use names::check_names;
 pub use update::parse_update;
 
@@ -106,6 +106,9 @@ pub struct TaskOptions {
     /// The name of a group of similar tasks, whose run times are compared; the program's name by
     /// default.
     pub category: Option<String>,
+    /// The name of the step, which is also the default category.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub step: Option<String>,
     /// The run time after which an attempt is aborted, in percent of the category's mean.
     pub fast_abort_percent: Option<u32>,
     /// The run time after which a second attempt starts, in percent of the category's mean.
@@ -262,7 +265,7 @@ impl TaskOptions {
             resources: self.resources(),
             nodes: self.nodes,
             policy: self.policy(),
-            category: self.category.clone().unwrap_or_default(),
+            category: self.category.clone().or(self.step.clone()).unwrap_or_default(),
             grace: self.grace,
             in_place,
             has_image: self.has_image(),
@@ -351,11 +354,6 @@ impl TaskOptions {
     /// that the file exists (`Present`). This does not apply to patterns.
     pub fn output_need(&self) -> OutputNeed {
         if self.allow_unchanged { OutputNeed::Present } else { OutputNeed::Required }
-    }
-
-    /// Returns whether the options copy environment variables from this process.
-    pub fn reads_environment(&self) -> bool {
-        self.in_place || self.env_all || self.env.iter().any(|text| !text.contains('='))
     }
 
     fn has_image(&self) -> bool {

@@ -10,24 +10,20 @@
 //! [`RunObserver`] gets typed events.
 
 mod adoption;
-mod changes;
 mod delivery;
 mod end_recorder;
 mod events;
 mod final_scan;
-mod kept_tasks;
 pub mod left_results;
 mod on_done;
 mod origins;
+mod owners;
 mod plan;
 mod resume;
 pub mod retry;
 mod stored_outputs;
 mod submitter;
-mod summarised_inputs;
 mod touched_files;
-mod unfinished;
-mod unnamed_files;
 mod unplaced;
 mod unrecorded_tasks;
 mod unstored;
@@ -56,13 +52,13 @@ use window::Window;
 
 pub use adoption::ReusedTask;
 pub use events::{DeliveredTask, KeptAt, RunEvent, RunObserver};
-pub use kept_tasks::ResumeNotes;
 pub use on_done::OnDoneTask;
 pub(crate) use origins::Route;
-pub use plan::{Repeat, RunPlan, table_digest};
-pub use resume::{LoggedEnds, Resume};
-pub use unfinished::{UnfinishedRun, count_older_results};
-pub use unnamed_files::UnnamedChanges;
+pub use plan::RunPlan;
+pub use resume::{
+    LoggedEnds, PlannedStep, Reach, Resume, ResumeNotes, StepRetry, SubmittedRows, outputs_of_step,
+    tasks_of_step,
+};
 pub use unplaced::UnplacedResults;
 pub use unstored::{describe_stored_again, store_again};
 

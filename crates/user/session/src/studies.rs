@@ -8,18 +8,16 @@ use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::submit::RowRange;
 use muster_proto::task::TaskChanges;
-use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::task_set::TaskSet;
 use muster_study::dirs;
 use muster_study::records::last_submit::LastSubmit;
-use muster_study::records::remembered_submits::RememberedSubmit;
 use muster_study::records::run_record::{RecordWriter, RunEntry};
 use muster_study::records::submitted_tasks::SubmittedTasks;
 use muster_study::records::updates::{EncodedChanges, RunUpdate};
-use muster_study::signer::Signer;
 use muster_study::study::{History, MasterTasks, Standings, Study};
 use tokio::time::sleep;
 
-use crate::{Client, ClientError, FileError};
+use crate::{Client, FileError};
 
 pub use killed_submits::complete_index;
 
@@ -54,7 +52,6 @@ async fn read_study_since(
 ) -> Result<Study, CommandError> {
     let mut study = Study::since(directory, first_run)?;
     join_master(client, &mut study).await?;
-    study.find_replaced()?;
     Ok(study)
 }
 
@@ -107,33 +104,6 @@ pub async fn complete_last_submit(
         last.ranges = TaskSet::from_iter(tasks).ranges().collect();
     }
     Ok(())
-}
-
-/// Fetches the submits of `tasks` from the master, keeping only those whose notes this computer
-/// signed.
-pub async fn fetch_submits(
-    client: &Client,
-    tasks: &TaskSet,
-) -> Result<Vec<RememberedSubmit>, ClientError> {
-    let mut submits = Vec::new();
-    let mut seen = TaskSet::default();
-    let (Some(signer), Some((_, last))) = (Signer::read(), tasks.ranges().next_back()) else {
-        return Ok(submits);
-    };
-    for task in tasks.ranges().flat_map(tasks_of) {
-        if seen.contains(task) {
-            continue;
-        }
-        let Some(record) = client.submit_in((task, last)).await? else {
-            break;
-        };
-        // `record` is the first submit with tasks in `task..=last`. Do not ask again about its
-        // tasks, or about the tasks before its first task.
-        let first = record.runs.first().map_or(task, |run| run.first);
-        seen.extend(record.runs.iter().map(RowRange::range).chain([(task, first.max(task))]));
-        submits.extend(RememberedSubmit::from_master(&signer, &record));
-    }
-    Ok(submits)
 }
 
 /// Which tasks of a run an update is recorded for.

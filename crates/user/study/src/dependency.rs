@@ -2,7 +2,7 @@
 
 use muster_proto::TaskId;
 use muster_proto::task::{Dependency, DependencyKind};
-use muster_proto::task_set::TaskRange;
+use muster_proto::task_set::{TaskRange, TaskSet};
 use serde::{Deserialize, Serialize};
 
 /// A dependency of an ensemble's tasks.
@@ -14,7 +14,49 @@ pub enum TaskDependency {
     Each(Vec<TaskRange>),
 }
 
+/// How the tasks of a run wait for a named step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StepWait {
+    /// `--after @NAME` or `{@NAME}`.
+    Succeeded,
+    /// `--after-end @NAME`.
+    Ended,
+    /// `--after-each @NAME`.
+    Each,
+}
+
+/// Stands for a predecessor that has succeeded without a task at the master.
+pub const FINISHED_ELSEWHERE: TaskId = TaskId(0);
+
+impl StepWait {
+    /// Returns the dependencies on `tasks`, which are in the order of their rows.
+    pub fn on(self, tasks: &[TaskId]) -> Vec<TaskDependency> {
+        let kind = match self {
+            StepWait::Succeeded => DependencyKind::Succeeded,
+            StepWait::Ended => DependencyKind::Ended,
+            StepWait::Each => {
+                let ranges = tasks.chunk_by(|one, next| one.0 + 1 == next.0 && one.0 > 0);
+                let ranges = ranges.map(|range| (range[0], range[range.len() - 1]));
+                return vec![TaskDependency::Each(ranges.collect())];
+            }
+        };
+        let tasks = TaskSet::of(tasks.iter().copied().filter(|task| *task != FINISHED_ELSEWHERE));
+        let common =
+            tasks.ranges().map(|(first, last)| Dependency { first, last, kind: kind.clone() });
+        common.map(TaskDependency::Common).collect()
+    }
+}
+
 impl TaskDependency {
+    /// Returns the predecessors, in the user's order.
+    pub fn ranges(&self) -> Vec<TaskRange> {
+        match self {
+            TaskDependency::Common(common) => vec![(common.first, common.last)],
+            TaskDependency::Each(ranges) => ranges.clone(),
+        }
+    }
+
     /// Returns the tasks that must succeed.
     pub fn required_predecessors(&self) -> Vec<TaskRange> {
         match self {

@@ -41,6 +41,9 @@ pub struct FileSet {
     /// them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub named: Vec<String>,
+    /// The fingerprints of the programs that the command finds in the `PATH`, by their names.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub programs: BTreeMap<String, u64>,
 }
 
 /// An input with its fingerprint.

@@ -4,7 +4,8 @@
 //!
 //! - `run_record`: the contents of a record.
 //! - `snapshots`: listings of the working directory of an `--in-place` run.
-//! - `submitted_tasks` and `run_index`: indexes by a master's task id, and by directory.
+//! - `submitted_tasks`, `run_index` and `output_claims`: indexes by a master's task id, by directory,
+//!   and by declared file.
 //!
 //! The main modules for querying records are:
 //!
@@ -16,10 +17,10 @@
 pub mod deliveries;
 pub mod last_submit;
 pub mod last_wait;
-pub(crate) mod planned_outputs;
+pub mod output_claims;
+pub mod planned_outputs;
 pub mod recorded_run;
 pub mod recorded_tasks;
-pub mod remembered_submits;
 pub mod run_index;
 pub mod run_record;
 pub mod snapshots;

@@ -5,15 +5,15 @@
 //!    for it.
 //! 2. A row's state is that of its last submitted try, whatever the order of downloads. The records
 //!    supply the delivered outcomes, and the master supplies the others (see `tries`).
-//! 3. A row is *replaced* once later rows have been submitted for all its output files, whatever
-//!    their outcome (see `replaced`).
-//! 4. A run is a list of rows, including the rows that a resume kept or adopted.
+//! 3. A row is *forgotten* once its step no longer has it, or later rows have been submitted for all
+//!    the files that it declares (see `steps`).
+//! 4. A row is *stale* if a predecessor was submitted again after it (see `predecessors`).
 //!
 //! `standings` answers the same questions for tasks that are given by their ids.
 
-mod replaced;
-mod stale_steps;
+mod predecessors;
 mod standings;
+mod steps;
 mod tries;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -21,21 +21,22 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::Numbering;
-use muster_proto::task::DependencyKind;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::KnownState;
 use muster_store::FileError;
 
-use crate::dependency::TaskDependency;
 use crate::dirs;
+use crate::fingerprint::{self, MISSING, Touch, UNCOMPARED};
+use crate::records::planned_outputs::declared_files;
 use crate::records::recorded_run::{Detail, EntryReader, RecordedRun};
 use crate::records::run_index::RunIndex;
-use crate::records::run_record::{RecordWriter, RunEntry, RunRecord, RunStart, Settlement};
+use crate::records::run_record::{RecordWriter, RunEntry, RunRecord, Settlement};
 use crate::records::submitted_tasks::SubmittedTasks;
 
 pub use standings::{Standings, Successor};
+pub use steps::Step;
 use tries::TryFinder;
-pub use tries::{MasterTasks, Try};
+pub use tries::{MasterTasks, Order, Try};
 
 /// The rows of one directory.
 #[derive(Debug, Default)]
@@ -44,6 +45,10 @@ pub struct Study {
     pub runs: Vec<RecordedRun>,
     /// The rows, in the order of their first runs and their numbers there.
     pub rows: Vec<Row>,
+    /// The steps, in the order of their first runs.
+    pub steps: Vec<Step>,
+    /// The index of each run's step.
+    pub step_by_run: Vec<usize>,
     row_by_identity: HashMap<u64, usize>,
     /// For each run, the number of tasks that its record does not list. A very large run lists a
     /// task only when it submits the task.
@@ -60,23 +65,24 @@ pub struct Row {
     pub tries: Vec<Try>,
     /// The index of the try that gives the row its state; see [`Study::choose_current`].
     current: usize,
-    pub replacement: Replacement,
-    /// Whether the row has a try at the master, or has replaced a row that has. Other rows belong
-    /// to local runs or to other projects.
+    /// The index of the row's step.
+    pub step: usize,
+    pub standing: Standing,
+    /// Whether the current try does not use the present results of the row's predecessors.
+    pub is_stale: bool,
+    /// Whether the row is named, has a try at the master, or has replaced a row that has. Other rows
+    /// belong to unnamed local runs or to other projects.
     pub is_in_project: bool,
 }
 
-/// Whether later rows write the outputs of a row.
+/// Whether a row still counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Replacement {
-    None,
-    /// The row is unsuccessful, and a later row may be its correction: their outputs overlap only
-    /// partly, or are unknown.
-    Doubtful,
-    /// The row is replaced. The value is the index of the last row that writes one of its outputs.
-    By(usize),
-    /// A successful task of another directory has written all outputs.
-    FromElsewhere,
+pub enum Standing {
+    Present,
+    /// The row's step no longer has it.
+    Gone,
+    /// Later rows own all its declared files. The value is the index of one of these rows.
+    ReplacedBy(usize),
 }
 
 /// How much of a directory's history is read.
@@ -100,7 +106,7 @@ pub struct RowStates {
 }
 
 impl Study {
-    /// Returns the rows as far as the records show them, without looking for replaced rows.
+    /// Returns the rows as far as the records show them.
     pub fn from_records(directory: &str, detail: Detail) -> Result<Study, CommandError> {
         Ok(Study::new(read_runs(directory, 0, detail)?, &MasterTasks::default()))
     }
@@ -171,6 +177,9 @@ impl Study {
         for index in 0..study.rows.len() {
             study.rows[index].current = study.choose_current(&study.rows[index]);
         }
+        study.find_steps();
+        study.find_owners();
+        study.find_stale();
         study
     }
 
@@ -180,7 +189,7 @@ impl Study {
         let last = row.last();
         let is_at_other_master = !self.is_run_in_project[last.run]
             && !self.run_of(last).start.master.is_empty()
-            && self.is_in_project();
+            && self.is_run_in_project.contains(&true);
         let earlier = if last.settlement == Some(Settlement::EarlierKept) {
             // The try never started, and a resume has kept an earlier success.
             row.outcome_index()
@@ -200,7 +209,9 @@ impl Study {
                 identity,
                 tries: Vec::new(),
                 current: 0,
-                replacement: Replacement::None,
+                step: 0,
+                standing: Standing::Present,
+                is_stale: false,
                 is_in_project: false,
             });
         }
@@ -215,15 +226,15 @@ impl Study {
         &self.runs[one.run]
     }
 
-    /// Returns whether any work of the directory was submitted to the master.
+    /// Returns whether the directory has a named step, or work that was submitted to the master.
     pub fn is_in_project(&self) -> bool {
         self.is_run_in_project.contains(&true)
+            || self.runs.iter().any(|run| run.start.step.is_some())
     }
 
     /// Returns the rows that the selector `.` stands for.
     pub fn wanted_rows(&self) -> impl Iterator<Item = &Row> {
-        let is_wanted = |row: &&Row| row.is_in_project && !row.is_replaced() && !row.is_dismissed();
-        self.rows.iter().filter(is_wanted)
+        self.rows.iter().filter(|row| row.is_in_project && row.is_wanted())
     }
 
     /// Returns the rows that `.` stands for, each in the place of the first row that it replaces.
@@ -253,7 +264,7 @@ impl Study {
 
     /// Returns the row that stands for `row` now: the row itself, or the last one that replaced it.
     pub fn latest_of<'a>(&'a self, mut row: &'a Row) -> &'a Row {
-        while let Replacement::By(index) = row.replacement {
+        while let Standing::ReplacedBy(index) = row.standing {
             row = &self.rows[index];
         }
         row
@@ -266,7 +277,7 @@ impl Study {
 
     /// Returns the runs whose unlisted tasks are still wanted. A later run of the same command has
     /// taken them over.
-    fn runs_with_unlisted(&self) -> impl Iterator<Item = (&RecordedRun, u64)> {
+    pub fn runs_with_unlisted(&self) -> impl Iterator<Item = (&RecordedRun, u64)> {
         self.runs.iter().enumerate().filter_map(|(index, run)| {
             let is_taken_over = || {
                 self.runs[index + 1..].iter().any(|later| {
@@ -296,7 +307,7 @@ impl Study {
             let latest = self.latest_of(row);
             let is_new =
                 latest.current().task.is_some() || counted_replacements.insert(latest.identity);
-            if is_new && !latest.is_replaced() && !latest.is_dismissed() {
+            if is_new && latest.is_wanted() {
                 states.add(self, latest);
             }
         }
@@ -312,22 +323,51 @@ impl Study {
         TaskSet::of(tries.filter(|one| is_selected(one)).filter_map(|one| one.task))
     }
 
-    /// Returns the outputs of successful rows that no longer exist.
-    pub fn find_deleted_outputs(&self) -> Result<Vec<String>, FileError> {
-        let mut reader = EntryReader::default();
-        let mut deleted = Vec::new();
-        for one in self.wanted_rows().map(Row::current) {
-            if one.state == KnownState::Done && !one.is_pending {
-                let run = self.run_of(one);
-                let paths = replaced::expected_files(run, one, &mut reader)?.into_iter();
-                deleted.extend(
-                    paths.filter(|path| run.start.locate(path).symlink_metadata().is_err()),
-                );
-            }
+    /// Returns the results of a successful row that no longer exist.
+    pub fn deleted_outputs(
+        &self,
+        row: &Row,
+        reader: &mut EntryReader,
+    ) -> Result<Vec<String>, FileError> {
+        let one = row.current();
+        if one.state != KnownState::Done || one.is_pending {
+            return Ok(Vec::new());
         }
-        deleted.sort();
-        deleted.dedup();
-        Ok(deleted)
+        let run = self.run_of(one);
+        let planned = one.planned.filter(|_| run.start.is_in_place || one.end.is_none());
+        let planned = planned.map(|offset| reader.planned(run, offset)).transpose()?;
+        let mut paths = Vec::from_iter(planned.iter().flat_map(declared_files));
+        if let Some(offset) = one.end.filter(|_| paths.is_empty()) {
+            let files = reader.end(run, offset)?.touched.into_iter();
+            let written =
+                files.filter(|file| file.touch == Touch::Written && file.fingerprint != MISSING);
+            paths.extend(written.map(|file| file.path));
+        }
+        paths.retain(|path| run.start.locate(path).symlink_metadata().is_err());
+        Ok(paths)
+    }
+
+    /// Returns an input file that has changed since a row was last submitted.
+    pub fn find_changed_input(
+        &self,
+        row: &Row,
+        reader: &mut EntryReader,
+    ) -> Result<Option<String>, FileError> {
+        let Some((one, offset)) = row.last_planned().and_then(|one| Some((one, one.planned?)))
+        else {
+            return Ok(None);
+        };
+        let run = self.run_of(one);
+        let planned = reader.planned(run, offset)?;
+        let sets = planned.files.iter().chain(run.shared_files(planned.read_at));
+        let mut copies =
+            sets.flat_map(|files| files.inputs.values()).filter(|input| !input.is_in_place);
+        let changed = copies.find(|input| {
+            let present = fingerprint::of_path(&run.start.locate(&input.path));
+            ![input.fingerprint, MISSING, UNCOMPARED].contains(&present)
+                && !planned.outputs.contains(&input.path)
+        });
+        Ok(changed.map(|input| input.path.clone()))
     }
 
     /// Dismisses the rows whose last try `is_selected`, unless it is unfinished or a delivered
@@ -357,6 +397,11 @@ impl Row {
     /// Returns the last submitted try.
     pub fn last(&self) -> &Try {
         &self.tries[self.tries.len() - 1]
+    }
+
+    /// Returns the last try that got as far as being planned.
+    pub fn last_planned(&self) -> Option<&Try> {
+        self.tries.iter().rfind(|one| one.planned.is_some())
     }
 
     /// Returns the try that gives the row its state.
@@ -394,20 +439,9 @@ impl Row {
             .filter(|_| last_at_master.is_unsuccessful() && self.current().is_unsuccessful())
     }
 
-    /// Returns whether all tasks of the run `later` depend on a try of this row, with `kind` if given.
-    fn is_awaited_by(&self, later: &RunStart, kind: Option<DependencyKind>) -> bool {
-        later.dependencies.iter().any(|dependency| match dependency {
-            TaskDependency::Common(common) => {
-                let mut tasks = self.tries.iter().filter_map(|one| one.task);
-                kind.as_ref().is_none_or(|kind| *kind == common.kind)
-                    && tasks.any(|task| (common.first..=common.last).contains(&task))
-            }
-            TaskDependency::Each(_) => false,
-        })
-    }
-
-    pub fn is_replaced(&self) -> bool {
-        matches!(self.replacement, Replacement::By(_) | Replacement::FromElsewhere)
+    /// Returns whether the row is neither forgotten nor dismissed.
+    pub fn is_wanted(&self) -> bool {
+        self.standing == Standing::Present && !self.is_dismissed()
     }
 
     pub fn is_dismissed(&self) -> bool {

@@ -15,7 +15,7 @@ const MULTI_TASK_REASON: &str =
     "it makes many tasks of one command, for which a program has a loop";
 
 /// Options that do not apply to a library's `Task`, each with the reason.
-const EXEMPT: [(&str, &str); 12] = [
+const EXEMPT: [(&str, &str); 13] = [
     ("array", MULTI_TASK_REASON),
     ("each-line", MULTI_TASK_REASON),
     ("from-csv", MULTI_TASK_REASON),
@@ -27,6 +27,7 @@ const EXEMPT: [(&str, &str); 12] = [
     ("link", MULTI_TASK_REASON),
     ("plus", MULTI_TASK_REASON),
     ("max-args", MULTI_TASK_REASON),
+    ("step", "a single task has no record; Python's `map` has it"),
     ("after-each", "for one task it is `after`; Python's `map` has it"),
 ];
 

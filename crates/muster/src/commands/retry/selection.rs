@@ -1,329 +1,284 @@
-//! Selects the tasks to retry.
-//!
-//! The selection starts with the tasks that the user names. It drops the tasks that are unfinished
-//! or no longer stand for their rows, so that each row gets at most one new try. `dependencies`
-//! then looks at the predecessors and the dependents of the remaining tasks.
+//! Finds the steps and rows that the selector of `muster retry` means.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_proto::diagnostic::CommandError;
-use muster_proto::logs::task_record::{TaskRecord, TaskState};
+use muster_proto::Role;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::logs::task_record::TaskState;
 use muster_proto::task_set::TaskSet;
-use muster_proto::text::escape::escape_control;
 use muster_proto::wire::KnownState;
-use muster_proto::{Role, TaskId};
-use muster_session::Client;
-use muster_session::run::UnfinishedRun;
-use muster_session::run::retry::{EndedTask, Records};
-use muster_session::studies::load_standings;
+use muster_session::run::{Reach, Resume, StepRetry};
+use muster_session::studies::complete_index;
+use muster_study::dirs;
 use muster_study::records::recorded_tasks::RecordedTasks;
-use muster_study::study::{History, Replacement, Row, Standings, Study};
+use muster_study::records::run_index::RunIndex;
+use muster_study::study::Row;
 
+use super::{Retry, RetryArgs, print_task_note};
+use crate::args::{
+    BadSelector, MasterAddressArgs, TaskSelector, current_directory, existing_tasks, is_local_study,
+};
 use crate::task_list::TaskFilter;
 
-/// How the user has selected the tasks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Chosen {
-    /// By number. Such a task is retried even if its row was replaced or dismissed.
-    Numbers,
-    /// By their submit or their category.
-    Group,
-    /// By their state, or with `.`.
-    State,
+/// The selected work.
+#[derive(Debug, Default)]
+pub(super) struct Selection {
+    pub directories: BTreeMap<String, Rows>,
+    /// The tasks without a record.
+    pub external: TaskSet,
 }
 
-/// The tasks to retry.
+/// The selected rows of one directory.
 #[derive(Debug)]
-pub struct RetrySelection {
-    pub tasks: Records,
-    pub chosen: Chosen,
-    pub standings: Standings,
-    /// Whether a selected task had to be left out, for example because the master no longer has its
-    /// record, or because it belongs to another person.
-    pub is_incomplete: bool,
+pub(super) enum Rows {
+    /// `.`
+    Study,
+    /// `@NAME`, for a step of this directory.
+    Steps(Vec<String>),
+    /// `--run`
+    Run(u64),
+    /// Tasks by number. They are retried even if their rows are forgotten or dismissed.
+    Numbers(TaskSet),
+    /// Tasks by their submit or their category.
+    Group(TaskSet),
+    /// Tasks by their state.
+    State(TaskSet),
 }
 
-impl RetrySelection {
-    pub fn new(chosen: Chosen) -> RetrySelection {
-        let standings = Standings::default();
-        RetrySelection { tasks: Records::new(), chosen, standings, is_incomplete: false }
+/// Returns the master whose tasks are retried, or `None` if the selection has only local runs.
+pub(super) fn master_for(args: &RetryArgs) -> Result<Option<MasterAddressArgs>, CommandError> {
+    let state = dirs::state()?;
+    if let Some(name) = args.run {
+        // Use the recorded project, because the default project may have changed since.
+        let master = name.open(&state)?.start.master;
+        return Ok((!master.is_empty()).then(|| args.master.named(&master)));
     }
+    let is_of_directory = args.tasks.iter().all(|text| text.starts_with(['.', '@']));
+    Ok((!is_of_directory || !is_local_study()?).then(|| args.master.clone()))
+}
 
-    /// Returns the tasks of the study's unsuccessful rows, and the runs with rows that have no task.
-    ///
-    /// # Errors
-    /// Fails if a record is unreadable.
-    pub fn add_study(
-        &mut self,
-        study: &Study,
-    ) -> Result<(TaskSet, Vec<UnfinishedRun>), CommandError> {
-        self.standings.add(study);
-        print_task_note(
-            &study.stale_steps(),
-            "will miss results of earlier steps that arrive later; after `muster wait .`, submit this step again",
-        );
-        let is_without_task = |row: &Row| {
-            row.is_in_project
-                && !row.is_replaced()
-                && row.current().is_unsuccessful()
-                && row.task_to_retry().is_none()
+impl Retry<'_> {
+    pub(super) fn select(&mut self) -> Result<Selection, CommandError> {
+        let only = |directory, rows| Selection {
+            directories: [(directory, rows)].into(),
+            ..Selection::default()
         };
-        let without_task = study.states().without_task.into_keys();
-        let numbers =
-            without_task.filter(|(_, state)| *state != KnownState::Open).map(|(run, _)| run);
-        let numbers = BTreeSet::from_iter(numbers);
-        let mut runs = Vec::new();
-        for run in study.runs.iter().filter(|run| numbers.contains(&run.number)) {
-            let is_of_run =
-                |row: &Row| is_without_task(row) && study.run_of(row.last()).number == run.number;
-            let is_doubtful = |row: &Row| row.replacement == Replacement::Doubtful;
-            if study.wanted_rows().any(|row| is_of_run(row) && is_doubtful(row)) {
-                let number = run.number;
-                eprintln!(" run {number}: {DOUBT}; to retry anyway: muster retry --run {number}");
-            }
-            let is_wanted = |row: &Row| is_of_run(row) && !is_doubtful(row);
-            runs.push(UnfinishedRun::of(study, run.number, run.start.clone(), is_wanted)?);
-        }
-        runs.retain(|run| !run.is_complete());
-        Ok((TaskSet::of(study.wanted_rows().filter_map(Row::task_to_retry)), runs))
-    }
-
-    /// Selects the tasks in `scope` for which `filter` holds, and prints a note about each group of
-    /// skipped tasks.
-    ///
-    /// # Errors
-    /// Fails if the master is unreachable, or a record is unreadable.
-    pub async fn add_tasks(
-        &mut self,
-        client: &Client,
-        scope: &TaskSet,
-        filter: &TaskFilter,
-        records: &mut RecordedTasks,
-    ) -> Result<(), CommandError> {
-        let (candidates, of_others) = self.find_candidates(client, scope, filter).await?;
-        load_standings(
-            &mut self.standings,
-            client,
-            &candidates.difference(&of_others),
-            History::Whole,
-        )
-        .await?;
-        // Drop the obsolete tasks at once if nothing else selects them, to fetch fewer records.
-        let obsolete = match self.chosen {
-            Chosen::State => candidates.intersection(&self.standings.obsolete()),
-            Chosen::Numbers | Chosen::Group => TaskSet::default(),
-        };
-        self.fetch_records(client, &candidates.difference(&obsolete), &of_others, filter).await?;
-        let is_unfinished = |state| matches!(state, TaskState::Waiting | TaskState::Running);
-        let unfinished = self.tasks.extract_if(.., |_, record| is_unfinished(record.state));
-        let unfinished = TaskSet::of(unfinished.map(|(task, _)| task));
-        print_task_note(&unfinished, "not retried, because still waiting or running");
-        if self.chosen == Chosen::State {
-            // The master knows the retries of external tasks, and those from other computers.
-            self.tasks.retain(|_, record| record.retried_as.is_none());
-            self.note_obsolete(&obsolete);
+        let text = self.args.tasks.join(",");
+        let selection = if let Some(name) = self.args.run {
+            let record = name.open(&dirs::state()?)?;
+            only(record.start.directory, Rows::Run(record.number))
+        } else if matches!(TaskSelector::parse(&text), Ok(TaskSelector::Study)) {
+            only(current_directory(), Rows::Study)
+        } else if let Some(names) = named_steps(&text)? {
+            only(current_directory(), Rows::Steps(names))
+        } else if self.master.is_none() {
+            return Err(BadSelector::NoCategory { name: text.replace('@', "") }.into());
         } else {
-            self.follow_later_tries(client).await?;
+            let filter = TaskFilter::parse(&text, &self.args.master)?;
+            return self.runtime.block_on(self.select_tasks(&filter));
+        };
+        if let Some((client, _)) = self.master {
+            let state = dirs::state()?;
+            let index = self.runtime.block_on(complete_index(client))?;
+            let directories = selection.directories.keys();
+            let runs = directories.flat_map(|directory| RunIndex::open(&state).runs_of(directory));
+            let rows = index.tasks_of_runs(&client.known_numbering(), &runs.collect());
+            let scope = rows.iter().map(|(_, rows)| rows.range()).collect();
+            self.runtime.block_on(self.save_kept_results(&scope))?;
         }
-        if self.chosen != Chosen::Numbers {
-            self.skip_doubtful(client, records)?;
-            print_task_note(
-                &records.submitted.external(&client.known_numbering(), &self.to_set()),
-                "submitted through a library or from another computer, so Muster cannot tell whether a later run has succeeded; `wait` downloads the new outputs to its current directory, and does not overwrite files",
-            );
-        }
-        if filter.state() == Some(TaskState::Failed) {
-            let runs = records.submitted.runs_of(&client.known_numbering(), &self.to_set());
-            let cancelled = runs.iter().filter_map(|run| self.standings.cancelled.get(run));
-            print_task_note(
-                &cancelled.flat_map(TaskSet::ranges).collect(),
-                "cancelled, and therefore not included; `muster retry .` in their directory runs them too",
-            );
-        }
-        Ok(())
+        Ok(selection)
     }
 
-    pub fn to_set(&self) -> TaskSet {
-        TaskSet::of(self.tasks.keys().copied())
-    }
-
-    /// Returns the tasks in `scope` whose state allows `filter` to hold, and those among them that
-    /// the user may not retry.
-    async fn find_candidates(
-        &self,
-        client: &Client,
-        scope: &TaskSet,
-        filter: &TaskFilter,
-    ) -> Result<(TaskSet, TaskSet), CommandError> {
+    async fn select_tasks(&mut self, filter: &TaskFilter) -> Result<Selection, CommandError> {
+        let (client, name) = self.master.expect("the caller has checked that there is a master");
+        let numbering = client.numbering().await?;
+        let selectors = &filter.selectors;
+        let is_by_number = !selectors.has_properties()
+            && matches!(TaskSelector::parse(&selectors.tasks), Ok(TaskSelector::Ranges(_)));
+        let wanted_state = match filter.state() {
+            Some(TaskState::Failed) => Some(KnownState::Failed),
+            Some(TaskState::Cancelled) => Some(KnownState::Cancelled),
+            Some(TaskState::Waiting | TaskState::Running | TaskState::Done) | None => None,
+        };
+        let mut scope = existing_tasks(&selectors.tasks, name, &numbering)?;
+        // The states are much cheaper to fetch than the tasks' records.
+        if selectors.has_properties() && wanted_state.is_none() {
+            scope = scope.intersection(&filter.ranges(client).await?.into_iter().collect());
+        }
+        let scope = scope.difference(&self.save_kept_results(&scope).await?);
+        let mut states = client.task_states(&scope).await?;
+        states.retain(|entry| wanted_state.is_none_or(|state| entry.state == state));
         // `Role::User` has full rights. It may retry other people's tasks, but only by number.
-        let includes_others = self.chosen == Chosen::Numbers && client.user().role == Role::User;
-        let mut states = client.task_states(scope).await?;
-        states.retain(|entry| match (filter.state(), entry.state) {
-            (None, _)
-            | (Some(_), KnownState::Forgotten)
-            | (Some(TaskState::Waiting | TaskState::Running), KnownState::Open)
-            | (Some(TaskState::Done), KnownState::Done)
-            | (Some(TaskState::Failed), KnownState::Failed)
-            | (Some(TaskState::Cancelled), KnownState::Cancelled) => true,
-            (Some(_), _) => false,
-        });
-        let of_others = states.iter().filter(|entry| !entry.is_own && !includes_others);
-        let of_others = of_others.map(|entry| entry.range).collect();
-        Ok((states.iter().map(|entry| entry.range).collect(), of_others))
-    }
-
-    /// Fetches the records of the `candidates`, and selects those for which `filter` holds.
-    ///
-    /// The master's event log may have dropped the records of old tasks, but its journal still has
-    /// their states. This function reports the tasks that have no record.
-    async fn fetch_records(
-        &mut self,
-        client: &Client,
-        candidates: &TaskSet,
-        of_others: &TaskSet,
-        filter: &TaskFilter,
-    ) -> Result<(), CommandError> {
-        let mut without_record = candidates.difference(of_others);
-        let mut skipped_others = TaskSet::default();
-        let add = |record: TaskRecord| {
-            // A partial record lacks details such as the category, so it counts as missing when the
-            // user filters by category.
-            if !record.is_partial || filter.category().is_none() {
-                without_record.remove(record.task);
-            }
-            if filter.holds(&record) && of_others.contains(record.task) {
-                skipped_others.insert(record.task);
-            } else if filter.holds(&record) {
-                self.tasks.insert(record.task, EndedTask::of(record));
-            }
+        let includes_others = is_by_number && client.user().role == Role::User;
+        let [mut tasks, mut unfinished, mut of_others] = [(); 3].map(|()| TaskSet::default());
+        for entry in states {
+            match entry.state {
+                _ if !entry.is_own && !includes_others => of_others.insert_range(entry.range),
+                KnownState::Open => unfinished.insert_range(entry.range),
+                KnownState::Done
+                | KnownState::Failed
+                | KnownState::Cancelled
+                | KnownState::Forgotten => tasks.insert_range(entry.range),
+            };
+        }
+        print_task_note(&of_others, "submitted by another person, so not retried");
+        print_task_note(&unfinished, "not retried, because still waiting or running");
+        if is_by_number && !of_others.is_empty() {
+            self.exit = ExitCode::Failed;
+        }
+        complete_index(client).await?;
+        let mut records = RecordedTasks::open(numbering.master)?;
+        let mut selection = Selection {
+            external: records.submitted.external(&numbering, &tasks),
+            ..Selection::default()
         };
-        client.visit_tasks(candidates, add).await?;
-        // Old successes are missing too, but the user has not named them.
-        let is_named =
-            filter.state().is_some() || !filter.is_by_state() && filter.category().is_none();
-        let mut states = client.task_states(&without_record).await?;
-        states.retain(|entry| {
-            is_named || filter.category().is_some() && entry.state != KnownState::Done
-        });
-        let without_record: TaskSet = states.iter().map(|entry| entry.range).collect();
-        self.is_incomplete |= !without_record.is_empty()
-            || self.chosen == Chosen::Numbers && !skipped_others.is_empty();
-        print_task_note(&skipped_others, "submitted by another person, so not retried");
-        print_task_note(
-            &without_record,
-            "not retried, because the master no longer has the records; submit them again, or select others by their numbers",
-        );
-        Ok(())
+        let runs = records.submitted.runs_of(&numbering, &tasks);
+        let mut by_directory = BTreeMap::<String, TaskSet>::new();
+        for (part, rows) in records.submitted.tasks_of_runs(&numbering, &runs) {
+            let directory = records.start_of(part.run)?.map(|start| start.directory.clone());
+            let found = directory.map_or(&mut selection.external, |directory| {
+                by_directory.entry(directory).or_default()
+            });
+            found.extend(tasks.present_in(rows.range()));
+        }
+        let kind = match (is_by_number, filter.is_by_state()) {
+            (true, _) => Rows::Numbers,
+            (false, true) if filter.state() != Some(TaskState::Done) => Rows::State,
+            (false, _) => Rows::Group,
+        };
+        selection
+            .directories
+            .extend(by_directory.into_iter().map(|(directory, tasks)| (directory, kind(tasks))));
+        // Only the master knows the retries of external tasks.
+        let retries = client.find_retries(&selection.external).await?;
+        let mut latest = client.task_states(&TaskSet::of(retries.values().copied())).await?;
+        latest.retain(|entry| matches!(entry.state, KnownState::Failed | KnownState::Cancelled));
+        let failed_again = TaskSet::from_iter(latest.iter().map(|entry| entry.range));
+        let mut is_retried = TaskSet::of(muster_migrate::named_files::retried_tasks(
+            &dirs::state()?,
+            name,
+            &numbering,
+        ));
+        is_retried
+            .extend(records.submitted.retried(&numbering).into_iter().map(|task| (task, task)));
+        if filter.is_by_state() {
+            selection.external = selection.external.difference(&is_retried);
+        }
+        for (task, retry) in retries {
+            if filter.is_by_state() || failed_again.contains(retry) {
+                selection.external.remove(task);
+            }
+            if !filter.is_by_state() && failed_again.contains(retry) {
+                selection.external.insert(retry);
+            }
+        }
+        Ok(selection)
     }
 
-    /// Gives each row at most one new try. For example, if task 3 was retried as task 11, which
-    /// failed, then 11 is selected instead, because the dependents of 3 now wait for 11.
-    async fn follow_later_tries(&mut self, client: &Client) -> Result<(), CommandError> {
-        let is_by_number = self.chosen == Chosen::Numbers;
-        let linked = self.tasks.values().filter(|record| record.retried_as.is_some());
-        let mut later_tries =
-            client.find_retries(&TaskSet::of(linked.map(|record| record.task))).await?;
-        let selected = self.to_set();
-        let mut obsolete = TaskSet::default();
-        let mut running = TaskSet::default();
-        for task in selected.tasks() {
-            let successor = self.standings.successor(task);
-            let same_row = successor.filter(|successor| !successor.is_other_row);
-            match same_row.map(|successor| (successor.state, successor.task)) {
-                Some((KnownState::Open, _)) => drop(running.insert(task)),
-                Some((_, Some(later))) if selected.contains(later) => drop(obsolete.insert(task)),
-                Some((KnownState::Failed | KnownState::Cancelled, Some(later)))
-                    if !is_by_number =>
+    /// Returns what `rows` asks of each step, by the step's index.
+    pub(super) fn select_steps(
+        &mut self,
+        resume: &Resume,
+        rows: &Rows,
+    ) -> Result<BTreeMap<usize, StepRetry>, CommandError> {
+        let study = &resume.study;
+        let changes = self.args.changes();
+        let mut steps = BTreeMap::new();
+        let mut add = |step: usize, reach: Reach, row: Option<&Row>| {
+            let retry = steps.entry(step).or_insert_with(|| StepRetry {
+                step,
+                reach,
+                changes,
+                ..StepRetry::default()
+            });
+            retry.selected.extend(row.map(|row| row.identity));
+        };
+        match rows {
+            Rows::Study if !study.is_in_project() => {
+                let name = self.args.master.name()?;
+                return Err(BadSelector::NoLast { name, word: ".", origin: "directory" }.into());
+            }
+            Rows::Study => {
+                let is_named =
+                    |row: &Row| study.runs[study.steps[row.step].run].start.step.is_some();
+                let open = study
+                    .wanted_rows()
+                    .filter(|row| is_named(row) || row.is_stale || row.current().is_unsuccessful());
+                open.for_each(|row| add(row.step, Reach::Whole, None));
+                let unlisted = study.runs_with_unlisted().filter(|(run, _)| !run.is_running);
+                unlisted
+                    .for_each(|(run, _)| add(study.step_of_run(run.number), Reach::Whole, None));
+            }
+            Rows::Steps(names) => {
+                names
+                    .iter()
+                    .filter_map(|name| study.step_named(name))
+                    .for_each(|step| add(step, Reach::Whole, None));
+            }
+            Rows::Run(number) => {
+                let step = study.step_of_run(*number);
+                let reach =
+                    if study.unlisted_of(*number) > 0 { Reach::Whole } else { Reach::Selected };
+                let runs = BTreeSet::from([*number]);
+                let open =
+                    study.rows_of_runs(&runs).filter(|row| row.last().state != KnownState::Done);
+                open.filter(|row| !row.is_dismissed()).for_each(|row| add(step, reach, Some(row)));
+                if reach == Reach::Whole {
+                    add(step, reach, None);
+                }
+            }
+            Rows::Numbers(tasks) | Rows::Group(tasks) | Rows::State(tasks) => {
+                let mut notes = BTreeMap::<&str, TaskSet>::new();
+                for (task, row) in
+                    tasks.tasks().filter_map(|task| Some((task, resume.row_of(task)?)))
                 {
-                    later_tries.insert(task, later);
+                    let current = row.current();
+                    let is_by_state = matches!(rows, Rows::State(_));
+                    let has_failed =
+                        row.tries.iter().any(|one| one.task == Some(task) && one.is_unsuccessful());
+                    let note = if is_by_state && row.task_to_retry() != Some(task) {
+                        continue;
+                    } else if current.state == KnownState::Open {
+                        "not retried, because a later task for the same work is unfinished"
+                    } else if has_failed
+                        && current.state == KnownState::Done
+                        && current.task != Some(task)
+                    {
+                        "already retried, with success"
+                    } else if !row.is_wanted() && !matches!(rows, Rows::Numbers(_)) {
+                        FORGOTTEN
+                    } else {
+                        add(
+                            row.step,
+                            if is_by_state { Reach::Outdated } else { Reach::Selected },
+                            Some(row),
+                        );
+                        continue;
+                    };
+                    notes.entry(note).or_default().insert(task);
                 }
-                _ if is_by_number => {}
-                _ if successor.is_some() || self.standings.dismissed.contains(task) => {
-                    obsolete.insert(task);
-                }
-                _ => {}
+                // Such tasks accumulate, so naming them every time would hide the other notes.
+                notes.retain(|note, _| *note != FORGOTTEN || steps.is_empty());
+                notes.iter().for_each(|(note, tasks)| print_task_note(tasks, note));
             }
         }
-        self.tasks.retain(|task, _| !obsolete.contains(*task) && !running.contains(*task));
-        later_tries.retain(|task, _| self.tasks.contains_key(task));
-        let mut unsuccessful = Records::new();
-        let add = |record: TaskRecord| {
-            if matches!(record.state, TaskState::Failed | TaskState::Cancelled) {
-                unsuccessful.insert(record.task, EndedTask::of(record));
-            }
-        };
-        client.visit_tasks(&TaskSet::of(later_tries.values().copied()), add).await?;
-        self.tasks.retain(|task, _| {
-            later_tries.get(task).is_none_or(|later| !unsuccessful.contains_key(later))
-        });
-        self.tasks.append(&mut unsuccessful);
-        print_task_note(
-            &running,
-            "not retried, because a later task for the same work is unfinished",
-        );
-        self.note_obsolete(&obsolete);
-        Ok(())
-    }
-
-    /// Names the replaced and the dismissed tasks, unless other tasks are retried. Such tasks
-    /// accumulate, so naming them every time would hide the other notes.
-    fn note_obsolete(&self, obsolete: &TaskSet) {
-        if self.tasks.is_empty() {
-            let is_replaced = |task: &TaskId| {
-                self.standings.successor(*task).is_some_and(|later| later.is_other_row)
-            };
-            let replaced = TaskSet::of(obsolete.tasks().filter(is_replaced));
-            let numbers = if replaced.range_count() == 1 {
-                replaced.to_selector()
-            } else {
-                "NUMBERS".to_owned()
-            };
-            print_task_note(
-                &replaced,
-                &format!(
-                    "skipped, because a later run writes the same outputs; to retry anyway: muster retry {numbers}"
-                ),
-            );
-            print_task_note(
-                &obsolete.intersection(&self.standings.dismissed),
-                "skipped, because they were discarded; select tasks by number to retry them anyway",
-            );
-        }
-    }
-
-    /// Skips the tasks that a later command may have corrected. Prints a separate retry command for
-    /// each run, so that the user can force a retry of just one run's tasks.
-    fn skip_doubtful(
-        &mut self,
-        client: &Client,
-        records: &mut RecordedTasks,
-    ) -> Result<(), CommandError> {
-        let mut by_run = BTreeMap::<u64, TaskSet>::new();
-        for (task, _) in
-            self.tasks.extract_if(.., |task, _| self.standings.doubtful.contains(*task))
-        {
-            let place = records.submitted.place_in_run(&client.known_numbering(), task);
-            by_run.entry(place.map_or(0, |(part, _)| part.run)).or_default().insert(task);
-        }
-        for (run, tasks) in by_run {
-            let directory = records.start_of(run)?.map(|start| escape_control(&start.directory));
-            let directory = directory.unwrap_or_default();
-            let numbers = tasks.to_selector();
-            print_task_note(
-                &tasks,
-                &format!(
-                    "{DOUBT} (run {run}, in {directory}); to retry anyway: muster retry {numbers}"
-                ),
-            );
-        }
-        Ok(())
+        Ok(steps)
     }
 }
 
-pub(super) fn print_task_note(tasks: &TaskSet, message: &str) {
-    if !tasks.is_empty() {
-        eprintln!(" {}: {message}", tasks.describe());
+/// Returns the names in a selector such as `@align,@call`, if this directory has all these steps.
+fn named_steps(text: &str) -> Result<Option<Vec<String>>, CommandError> {
+    let names = text.split(',').map(|part| part.strip_prefix('@').map(str::to_owned));
+    let Some(names) = names.collect::<Option<Vec<_>>>() else {
+        return Ok(None);
+    };
+    let mut recorded = BTreeSet::new();
+    let directory = current_directory();
+    for record in RunIndex::open(&dirs::state()?).records_in(&directory) {
+        recorded.extend(record?.start.step);
     }
+    Ok(names.iter().all(|name| recorded.contains(name)).then_some(names))
 }
 
-const DOUBT: &str = "skipped, because a later run may be the corrected command, and a retry could overwrite its results";
+const FORGOTTEN: &str =
+    "skipped as dismissed or replaced; select a task by its number to retry it anyway";

@@ -16,13 +16,13 @@ use std::path::{Path, PathBuf};
 use muster_host::clock::wall_ms;
 use muster_plan::arguments::plain_text;
 use muster_plan::ensemble::{Ensemble, EnsembleTask};
-use muster_proto::earlier_work::Resumed;
 use muster_proto::os_text;
 use muster_proto::outcome::{Failure, OutcomeKind};
 use muster_session::FileError;
 use muster_session::run::{DeliveredTask, LoggedEnds};
 use muster_store::publish::{Durability, write_bytes};
 use muster_study::dirs;
+use muster_study::records::run_record::RunStart;
 
 use crate::output::shell_quote;
 
@@ -60,24 +60,25 @@ impl JobLogPath {
     ///
     /// # Errors
     /// Fails if the log cannot be read.
-    pub fn read(&self, ensemble: &Ensemble, resumed: Resumed) -> Result<LoggedEnds, FileError> {
-        if resumed == Resumed::Nothing {
-            return Ok(LoggedEnds::default());
-        }
+    pub fn read(&self, ensemble: &Ensemble, compares_files: bool) -> Result<LoggedEnds, FileError> {
         let log = normalize_encoding(&self.path).and_then(|()| File::open(&self.path));
         let outcomes = match log.and_then(|log| find_logged_outcomes(BufReader::new(log), ensemble))
         {
             Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
             read => read.map_err(|source| FileError::new(&self.path, source))?,
         };
-        Ok(LoggedEnds { ends: outcomes, is_explicit: self.is_explicit })
+        Ok(LoggedEnds {
+            ends: outcomes,
+            is_explicit: self.is_explicit,
+            is_final: self.is_explicit && !compares_files,
+        })
     }
 
     /// Opens the log if `--joblog` was given. Truncates it unless the run is a resume.
     ///
     /// # Errors
     /// Fails if the log cannot be written.
-    pub fn open(&self, resumed: Resumed) -> Result<Option<JobLog>, FileError> {
+    pub fn open(&self, start: &RunStart) -> Result<Option<JobLog>, FileError> {
         let Some(path) = self.is_explicit.then(|| self.path.clone()) else {
             return Ok(None);
         };
@@ -87,7 +88,7 @@ impl JobLogPath {
         }
         let mut options = OpenOptions::new();
         options.create(true);
-        if resumed == Resumed::Nothing {
+        if !start.is_resume {
             options.write(true).truncate(true)
         } else {
             options.append(true)

@@ -1,21 +1,16 @@
 //! Prints the summary at the end of a `muster run`, and how to continue an interrupted run.
 
 use muster_proto::diagnostic::CommandError;
-use muster_proto::earlier_work::Resumed;
 use muster_proto::text::quantity::counted;
-use muster_session::run::{ResumeNotes, count_older_results};
+use muster_study::records::recorded_run::Detail;
 use muster_study::records::run_record::RunStart;
+use muster_study::study::Study;
 
 use super::{Completion, RunArgs};
 use crate::output::{RunPrinter, shell_quote};
 
 /// Prints the hints about failed tasks, and the summary line.
-pub(super) fn print_summary(
-    args: &RunArgs,
-    completion: Completion,
-    printer: &RunPrinter,
-    kept: &ResumeNotes,
-) {
+pub(super) fn print_summary(args: &RunArgs, completion: Completion, printer: &RunPrinter) {
     if args.quiet {
         return;
     }
@@ -39,7 +34,7 @@ pub(super) fn print_summary(
             format!(" stopped after {ended} of {total}, because standard output was closed;")
         }
     };
-    eprintln!("{stop_reason}{}{}", tally.summary(elapsed), kept.describe_older_tasks());
+    eprintln!("{stop_reason}{}", tally.summary(elapsed));
 }
 
 /// Prints the command that continues an interrupted run. `number` is the run's number in
@@ -51,10 +46,13 @@ pub(super) fn print_continuation(
 ) -> Result<(), CommandError> {
     // An earlier run of the same command may have left results for tasks that this run has not
     // finished. `--resume` would skip those tasks, so suggest `muster retry --run` in that case.
-    let older_results = match (number, args.planning.tasks_to_skip()) {
-        (Some(number), Resumed::Nothing) => count_older_results(number, &start.directory)?,
-        _ => 0,
-    };
+    let mut older_results = 0;
+    if !start.is_resume {
+        let study = Study::from_records(&start.directory, Detail::States)?;
+        let with_outcome = study.rows.iter().filter(|row| row.outcome().is_some());
+        let runs = with_outcome.filter_map(|row| row.unfinished_in_run());
+        older_results = runs.filter(|run| Some(study.runs[*run].number) == number).count();
+    }
     if older_results > 0 {
         eprintln!(
             " --resume would keep the older results of {} that this run has not finished, unless their inputs have changed",
@@ -65,7 +63,7 @@ pub(super) fn print_continuation(
         Vec::from_iter(std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()));
     if let Some(number) = number.filter(|_| older_results > 0) {
         argv.splice(1.., ["retry".to_owned(), "--run".to_owned(), number.to_string()]);
-    } else if args.planning.tasks_to_skip() == Resumed::Nothing {
+    } else if !start.is_resume {
         let run_index = argv.iter().position(|arg| arg == "run").unwrap_or(0);
         argv.insert(run_index + 1, "--resume".to_owned());
     }

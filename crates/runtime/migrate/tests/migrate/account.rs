@@ -84,12 +84,11 @@ fn newer_account_is_refused_and_unchanged() {
 }
 
 #[test]
-fn waits_and_submits_are_found_by_name() {
+fn waits_and_retries_are_found_by_name() {
     let dir = old_state();
     assert_eq!(named_files::last_wait(dir.path(), MasterId(1), "lab"), Some((1, false)));
-    let (submits, retried) =
-        named_files::submits(dir.path(), "lab", &Numbering::consecutive(MasterId(1), 5));
-    assert_eq!(submits, [json!({"runs": [[4, 0, 2]]})], "the master has not issued task 70");
+    let numbering = Numbering::consecutive(MasterId(1), 5);
+    let retried = named_files::retried_tasks(dir.path(), "lab", &numbering);
     assert_eq!(Vec::from_iter(retried), [TaskId(1)]);
 }
 

@@ -4,6 +4,7 @@ use std::io::{self, Read};
 
 use muster_proto::os_text;
 use muster_proto::os_text::local_path;
+use muster_study::records::run_record::ArgumentFiles;
 use rustix::fs::FileType;
 
 use super::options::{file_option_values, other_option_values};
@@ -20,6 +21,7 @@ pub(super) struct ParsedArguments {
     pub sources: ArgumentSources,
     /// The table of `--from-csv`, and the index of its first column in `sources`.
     pub table: Option<(Table, usize)>,
+    pub files: ArgumentFiles,
 }
 
 /// Splits the command line of `spec`, and reads its argument lists.
@@ -29,6 +31,7 @@ pub(super) fn parse_arguments(spec: &EnsembleSpec) -> Result<ParsedArguments, En
             words: spec.command.clone(),
             sources: map.sources()?,
             table: None,
+            files: ArgumentFiles::new(),
         });
     }
     if spec.is_verbatim {
@@ -36,6 +39,7 @@ pub(super) fn parse_arguments(spec: &EnsembleSpec) -> Result<ParsedArguments, En
             words: spec.command.clone(),
             sources: ArgumentSources::default(),
             table: None,
+            files: ArgumentFiles::new(),
         });
     }
     let options = &spec.argument_options;
@@ -46,7 +50,15 @@ pub(super) fn parse_arguments(spec: &EnsembleSpec) -> Result<ParsedArguments, En
             Column::parse_lines(text)
         }
     };
-    let (command, command_line_groups) = split_command_line(&spec.command, &mut read, &parse_list)?;
+    let mut files = ArgumentFiles::new();
+    let (command, command_line_groups) =
+        split_command_line(&spec.command, &mut |file| read(spec, file, &mut files), &parse_list)?;
+    let mut read_argument_file = |file: &str| {
+        read(spec, file, &mut files).map_err(|source| InvalidArguments::File {
+            file: if file == "-" { "standard input" } else { file }.to_owned(),
+            source,
+        })
+    };
     let command = join_expressions(command);
     let mut groups = Vec::new();
     if let Some(array) = &spec.array {
@@ -55,10 +67,17 @@ pub(super) fn parse_arguments(spec: &EnsembleSpec) -> Result<ParsedArguments, En
     if let Some(file) = &spec.each_line {
         groups.push(Group::from(parse_list(&read_argument_file(file)?)));
     }
-    let table = spec.from_csv.as_ref().map(|file| read_table(spec, file, &command)).transpose()?;
+    let table = spec
+        .from_csv
+        .as_ref()
+        .map(|file| read_table(spec, file, &read_argument_file(file)?, &command));
+    let table = table.transpose()?;
     groups.extend(table.as_ref().map(Table::to_group));
     groups.extend(command_line_groups);
-    if groups.is_empty() && spec.may_read_stdin && takes_standard_input(spec, &command)? {
+    if groups.is_empty()
+        && (spec.recorded_files.contains_key("-")
+            || spec.may_read_stdin && takes_standard_input(spec, &command)?)
+    {
         groups.push(Group::from(parse_list(&read_argument_file("-")?)));
     }
     for group in &mut groups {
@@ -83,15 +102,16 @@ pub(super) fn parse_arguments(spec: &EnsembleSpec) -> Result<ParsedArguments, En
     if options.has_plus {
         sources.enable_plus();
     }
-    Ok(ParsedArguments { words: command, sources, table })
+    Ok(ParsedArguments { words: command, sources, table, files })
 }
 
 fn read_table(
     spec: &EnsembleSpec,
     file: &str,
+    contents: &str,
     command: &[String],
 ) -> Result<Table, InvalidArguments> {
-    let text = decode_text(&os_text::decode(&read_argument_file(file)?))
+    let text = decode_text(&os_text::decode(contents))
         .map_err(|source| InvalidArguments::File { file: file.to_owned(), source })?;
     let texts = command.iter().map(String::as_str);
     let texts = texts.chain(file_option_values(spec)).chain(other_option_values(spec));
@@ -105,21 +125,21 @@ fn read_table(
     Table::read(file, &text, &options, &used_names)
 }
 
-/// Reads a file of arguments; `-` is standard input.
-fn read(file: &str) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    match file {
-        "-" => io::stdin().read_to_end(&mut bytes)?,
-        _ => std::fs::File::open(local_path(file))?.read_to_end(&mut bytes)?,
+/// Reads a file of arguments, and adds it to `files`. `-` is standard input.
+fn read(spec: &EnsembleSpec, file: &str, files: &mut ArgumentFiles) -> io::Result<String> {
+    let can_read_again = file != "-" && !file.starts_with("/dev/") && local_path(file).is_file();
+    let text = if let Some(recorded) = spec.recorded_files.get(file).filter(|_| !can_read_again) {
+        recorded.clone()
+    } else {
+        let mut bytes = Vec::new();
+        match file {
+            "-" => io::stdin().read_to_end(&mut bytes)?,
+            _ => std::fs::File::open(local_path(file))?.read_to_end(&mut bytes)?,
+        };
+        os_text::encode(&bytes).into_owned()
     };
-    Ok(os_text::encode(&bytes).into_owned())
-}
-
-fn read_argument_file(file: &str) -> Result<String, InvalidArguments> {
-    read(file).map_err(|source| InvalidArguments::File {
-        file: if file == "-" { "standard input" } else { file }.to_owned(),
-        source,
-    })
+    files.insert(file.to_owned(), text.clone());
+    Ok(text)
 }
 
 /// Returns whether to read arguments from standard input.

@@ -3,11 +3,13 @@
 //! When a run is resumed, the module `task_versions` uses them to decide which tasks are out of
 //! date.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt;
 
+use muster_proto::RelPath;
 use muster_proto::os_text::local_path;
 use muster_proto::text::script::Redirection;
 
@@ -15,24 +17,25 @@ use super::Ensemble;
 use crate::arguments::{CommandWord, Row};
 
 impl Ensemble {
-    /// Returns the non-empty declared outputs to which the task at `position` appends with `>>`. A
-    /// resume warns about these files, because they still hold the lines of an earlier attempt.
+    /// Returns the non-empty outputs to which the task at `position` appends with `>>`. They still hold
+    /// the lines of an earlier attempt. In place, an undeclared file counts as a log instead.
     ///
     /// A file is omitted if the command mentions it before the `>>`, and so may reset it, as in `rm
     /// -f out; ./solve >> out`. The list is empty for a task with checkpoints, which is meant to
     /// continue its outputs.
     pub fn appended_outputs(&self, position: u64) -> Vec<String> {
-        if self.settings.checkpoint || !self.has_outputs() {
+        if self.settings.checkpoint {
             return Vec::new();
         }
         let mut mentioned = BTreeSet::new();
         let is_first_mention = |word: &CommandWord| mentioned.insert(word.text.clone());
         let has_contents =
             |path: &String| local_path(path).metadata().is_ok_and(|file| file.len() > 0);
+        let is_sent = |path: &str| self.in_place().is_none() && RelPath::new(path).is_ok();
         (self.words_at(position).into_iter().filter(is_first_mention))
             .filter(|word| word.redirection == Some(Redirection::Append))
             .map(|word| word.text)
-            .filter(|path| self.is_declared_output(path) && has_contents(path))
+            .filter(|path| (self.is_declared_output(path) || is_sent(path)) && has_contents(path))
             .collect()
     }
 
@@ -93,16 +96,42 @@ impl Ensemble {
             || words.windows(2).any(|pair| is_interpreter(&pair[0].text) && pair[1].text == path)
     }
 
+    /// Returns the name and the path of each program that the command finds in the `PATH`.
+    pub(super) fn programs_in_path(&self) -> Vec<(String, std::path::PathBuf)> {
+        let words = self.command_pattern.shared_words();
+        let first = self.command.first().cloned();
+        let names = words.into_iter().filter(|word| word.begins_command).map(|word| word.text);
+        let search_path =
+            self.settings.exported.get("PATH").map(|path| local_path(path).into_os_string());
+        let search_path = search_path.or_else(|| env::var_os("PATH")).unwrap_or_default();
+        let names =
+            BTreeSet::from_iter(names.chain(first).filter(|name| !name.contains(['/', ' '])));
+        let find = |name: String| {
+            let mut paths = env::split_paths(&search_path).map(|dir| dir.join(local_path(&name)));
+            let path = paths.find(|path| path.is_file())?;
+            Some((name, path))
+        };
+        names.into_iter().filter_map(find).collect()
+    }
+
     /// Returns what the command takes from the user's environment. The key `$NAME` has the value of
     /// a variable that it reads, and `NAME()` has the body of an exported bash function that it
     /// calls.
     pub fn exported_values(&self) -> BTreeMap<String, OsString> {
+        // A retry has recorded variables. They leave out secrets and the variables of the host.
+        let exported = &self.settings.exported;
+        let exported_now = LazyCell::new(crate::task_options::exported_variables);
+        let value_of = |name: &str| match exported.get(name) {
+            Some(value) => Some(local_path(value).into_os_string()),
+            None => env::var_os(name)
+                .filter(|_| exported.is_absent() || exported_now.get(name).is_none()),
+        };
         let variables = self.command_pattern.unassigned_variables().into_iter();
         let variables = variables.filter(|name| {
             self.settings.environment.iter().all(|(declared_name, _)| declared_name != name)
         });
         let mut values = BTreeMap::from_iter(
-            variables.filter_map(|name| Some((format!("${name}"), env::var_os(name)?))),
+            variables.filter_map(|name| Some((format!("${name}"), value_of(&name)?))),
         );
         // A library's `map` call may pass inputs that are not files, such as bytes in memory. Add
         // their digest, so that a change in them is detected like a change in a variable.
@@ -115,7 +144,7 @@ impl Ensemble {
             for name in
                 text.split(|character: char| !character.is_alphanumeric() && character != '_')
             {
-                if let Some(body) = env::var_os(format!("BASH_FUNC_{name}%%"))
+                if let Some(body) = value_of(&format!("BASH_FUNC_{name}%%"))
                     && values.insert(format!("{name}()"), body.clone()).is_none()
                 {
                     pending_code.push(body.to_string_lossy().into_owned());

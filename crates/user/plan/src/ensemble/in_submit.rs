@@ -97,9 +97,10 @@ impl Ensemble {
         self.settings.failure_limit = Some(limit);
     }
 
-    /// Returns a digest of the command without its arguments.
+    /// Returns a digest of the step's name, or else of the command without its arguments.
     pub fn command_digest(&self) -> u64 {
-        muster_study::digest::short_digest(&self.command)
+        use muster_study::digest::short_digest;
+        self.step.as_ref().map_or_else(|| short_digest(&self.command), short_digest)
     }
 
     pub(super) fn output_dir_of(&self, row: &Row, sandbox_row: &Row) -> Option<Arc<OutputDir>> {

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use muster_proto::RelPath;
-use muster_proto::task::{Dependency, DependencyKind, InputFile};
+use muster_proto::task::{Dependency, InputFile};
 use muster_proto::task_set::TaskSet;
-use muster_study::dependency::TaskDependency;
+use muster_study::dependency::{FINISHED_ELSEWHERE, TaskDependency};
 
 use super::sandbox_files::SandboxFiles;
 use super::{Ensemble, EnsembleError, InputFiles};
@@ -55,37 +55,26 @@ impl Ensemble {
         })
     }
 
-    /// Stops waiting for `tasks` to succeed. For example, predecessor 3 failed and was run again as
-    /// task 9, whose results are already downloaded, so there is no need to wait for task 3.
-    pub fn skip_predecessors(&mut self, tasks: TaskSet) {
-        self.skipped_predecessors = tasks;
+    /// Replaces dependencies that have been checked with ones that differ only in their task ids.
+    pub fn replace_dependencies(&mut self, dependencies: Vec<TaskDependency>) {
+        self.dependencies = dependencies;
     }
 
     /// Returns all predecessors that are required to succeed.
     pub fn predecessors(&self) -> TaskSet {
         let ranges = self.dependencies.iter().flat_map(TaskDependency::required_predecessors);
-        ranges.flat_map(|range| self.skipped_predecessors.absent_in(range)).collect()
+        ranges.filter(|(first, _)| *first != FINISHED_ELSEWHERE).collect()
     }
 
     pub fn dependencies(&self) -> &[TaskDependency] {
         &self.dependencies
     }
 
-    /// Returns the dependencies of the task with this number, without the skipped predecessors.
+    /// Returns the dependencies of the task with this number.
     pub fn dependencies_of(&self, number: u64) -> impl Iterator<Item = Dependency> {
         let dependencies =
             self.dependencies.iter().filter_map(move |dependency| dependency.of_task(number));
-        dependencies.flat_map(|dependency| {
-            if dependency.kind != DependencyKind::Succeeded {
-                return vec![dependency];
-            }
-            let remaining =
-                self.skipped_predecessors.absent_in((dependency.first, dependency.last));
-            remaining
-                .into_iter()
-                .map(|(first, last)| Dependency { first, last, kind: DependencyKind::Succeeded })
-                .collect()
-        })
+        dependencies.filter(|dependency| dependency.first != FINISHED_ELSEWHERE)
     }
 
     /// Hashes a task's local inputs, except those that a predecessor's output replaces. Such an
@@ -146,6 +135,7 @@ pub(crate) fn find_name_conflict<'a>(
 #[cfg(test)]
 mod tests {
     use muster_proto::TaskId;
+    use muster_proto::task::DependencyKind;
 
     use super::*;
 

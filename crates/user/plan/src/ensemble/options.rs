@@ -53,7 +53,7 @@ pub(super) fn check_placeholders(
     command: &CommandPattern,
     arguments: &ParsedArguments,
 ) -> Result<(), EnsembleError> {
-    let ParsedArguments { words, sources, table } = arguments;
+    let ParsedArguments { words, sources, table, .. } = arguments;
     let parse = |text| PlaceholderText::new(text, sources);
     // A file name cannot contain `{%}`, the slot number, which is unknown until the task starts.
     if let Some(text) = file_option_values(spec).find(|text| parse(text).has_slot()) {

@@ -21,7 +21,7 @@ use muster_proto::task::{Dependency, DependencyKind};
 use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
 use muster_proto::{RelPath, TaskId, os_text};
 use muster_store::glob::{PathPattern, is_pattern};
-use muster_study::dependency::TaskDependency;
+use muster_study::dependency::{FINISHED_ELSEWHERE, TaskDependency};
 use muster_study::paths::{normalize, with_directories};
 use muster_study::records::deliveries::Deliveries;
 use muster_study::records::recorded_tasks::{RecordedTasks, TaskInRun};
@@ -142,7 +142,7 @@ impl Ensemble {
         for dependency in &self.dependencies {
             let is_common = matches!(dependency, TaskDependency::Common(_));
             let tasks = dependency.required_predecessors().into_iter().flat_map(tasks_of);
-            for task in tasks.filter(|task| !self.skipped_predecessors.contains(*task)) {
+            for task in tasks.filter(|task| *task != FINISHED_ELSEWHERE) {
                 let Some(recorded_task) = records
                     .find(numbering, task)?
                     .filter(|recorded_task| recorded_task.planned.is_some())
@@ -230,9 +230,8 @@ impl Ensemble {
                 continue;
             };
             // Direct predecessors have their own indexes, and in-place tasks write local files.
-            let is_passed = !direct_predecessors.contains(task)
-                && !self.skipped_predecessors.contains(task)
-                && !recorded_task.run.start.is_in_place;
+            let is_passed =
+                !direct_predecessors.contains(task) && !recorded_task.run.start.is_in_place;
             // Ordinary outputs are downloaded when the task's `end` is recorded. Outputs that are
             // kept at a site are never downloaded.
             let master_outputs =

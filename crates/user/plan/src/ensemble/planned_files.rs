@@ -44,15 +44,6 @@ impl Ensemble {
         inputs
     }
 
-    /// Returns whether the ensemble returns every new or changed file.
-    pub fn returns_whole_directory(&self) -> bool {
-        self.returns_unnamed_files
-            || self.outputs.iter().any(|output| {
-                !output.name.has_placeholders()
-                    && output.name.fill(&Row::empty()) == muster_proto::task::WHOLE_DIRECTORY
-            })
-    }
-
     /// Warms the kernel's cache by looking up the first tasks' arguments in parallel. The
     /// sequential checks before a submit then do not wait for a network file system.
     pub(super) fn prefetch_arguments(&self) {

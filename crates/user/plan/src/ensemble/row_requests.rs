@@ -4,7 +4,6 @@
 
 use muster_proto::task::Template;
 use muster_proto::text::quantity::parse_cores;
-use muster_proto::wire::OptionChanges;
 use muster_proto::{Resources, Span, os_text};
 
 use super::{Ensemble, EnsembleError};
@@ -148,16 +147,6 @@ impl RowRequest {
 }
 
 impl RowOption {
-    /// Returns whether the `changes` of a retry override this option for all tasks.
-    pub fn is_replaced_by(self, changes: &OptionChanges) -> bool {
-        match self {
-            RowOption::Cores => changes.cores_milli.is_some(),
-            RowOption::Memory => changes.memory_bytes.is_some(),
-            RowOption::Gpus | RowOption::Nodes => false,
-            RowOption::TimeLimit => changes.time_limit.is_some(),
-        }
-    }
-
     fn name(self) -> &'static str {
         match self {
             RowOption::Cores => "--cores",

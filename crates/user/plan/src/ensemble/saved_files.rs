@@ -12,13 +12,15 @@ use std::path::{Path, PathBuf};
 
 use muster_proto::RelPath;
 use muster_proto::diagnostic::CommandError;
-use muster_proto::os_text::printable;
+use muster_proto::os_text::{local_path, printable};
+use muster_proto::task::ReturnWhen;
 use muster_study::digest::truncate_digest;
 use muster_study::dirs;
 use muster_study::records::deliveries::{Deliveries, Delivery};
 
 use super::sandbox_files::SandboxFiles;
-use super::{Ensemble, EnsembleError, InputFiles};
+use super::{Ensemble, EnsembleError, InputFiles, escape_pattern};
+use crate::arguments::Row;
 
 impl Ensemble {
     /// Loads the list of files that earlier runs downloaded to this directory, if the tasks use
@@ -33,6 +35,24 @@ impl Ensemble {
             self.deliveries = Some((current_dir, deliveries));
         }
         Ok(())
+    }
+
+    /// Gives the task `number` the files from which it continues, each with its name in the sandbox.
+    pub fn continue_from(&mut self, number: u64, files: Vec<(RelPath, PathBuf)>) {
+        self.continued_files.insert(number, files);
+    }
+
+    /// Returns the names and patterns of the checkpoint files of the task at `position`.
+    pub fn checkpoint_names(&self, position: u64) -> Vec<String> {
+        let row = self.sandbox_row(position).unwrap_or_else(Row::empty);
+        let outputs = self.outputs.iter().filter(|output| output.when == ReturnWhen::Checkpoint);
+        outputs.map(|output| output.name.fill_with(&row, escape_pattern)).collect()
+    }
+
+    /// Stops sending files that have been moved away since the tasks were planned.
+    pub fn forget_moved_files(&mut self) {
+        self.command_files.retain(|file| local_path(&file.path).exists());
+        self.file_finder.forget_listings();
     }
 
     /// If the inputs include one saved file of an unsuccessful task, adds that task's other saved

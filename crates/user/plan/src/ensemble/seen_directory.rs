@@ -17,7 +17,7 @@ use muster_store::glob::{ExcludedPaths, is_tool_directory};
 use muster_study::fingerprint::{self, Listing, join};
 use muster_study::paths::normalize;
 use muster_study::records::run_index::RunIndex;
-use muster_study::records::run_record::{EarlierSteps, RunEntry, RunStart};
+use muster_study::records::run_record::{EarlierSteps, RunEntry, RunRecord, RunStart};
 use muster_study::records::snapshots;
 use muster_study::records::submitted_tasks::RunPart;
 use muster_study::{dirs, sent_files::SentFiles};
@@ -209,15 +209,21 @@ impl Ensemble {
         });
         // The command and the last fingerprint of each created file.
         let mut created = HashMap::<String, (u64, u64)>::new();
-        for record in RunIndex::open(&state).records_in(&start.directory) {
-            let mut record = record?;
+        let runs = spec.related_runs.clone();
+        for run in runs.unwrap_or_else(|| RunIndex::open(&state).runs_of(&start.directory)) {
+            let record = RunRecord::open(&state, run)?;
+            let Some(mut record) =
+                record.filter(|record| record.start.directory == start.directory)
+            else {
+                continue;
+            };
             let command = record.start.command;
             let is_later_step = command != start.command && record.start.depends_on(start);
             if command != start.command && !is_later_step {
                 continue;
             }
             let part = RunPart { run: record.number, read_at: None };
-            let seen = snapshots::read_start(&state, part)?.unwrap_or_default().files;
+            let seen = snapshots::read_start(&state, part)?.unwrap_or_default();
             record.read_entries(&mut |_, entry| {
                 if let RunEntry::Task(task) = entry
                     && (is_later_step || identities.contains(&task.identity))

@@ -51,6 +51,10 @@ pub struct EnsembleSpec {
     /// Whether this is a resume or a retry, which repeats earlier tasks. Otherwise the tasks are a
     /// new round of the command.
     pub is_resumed: bool,
+    /// The argument files of the run that a retry repeats. They stand in for pipes and deleted files.
+    pub recorded_files: muster_study::records::run_record::ArgumentFiles,
+    /// The runs of this step and of later steps, if a retry knows them already.
+    pub related_runs: Option<Vec<u64>>,
     /// Whether arguments may come from standard input.
     pub may_read_stdin: bool,
     /// Whether to run the command as is, without interpreting `:::` or placeholders.

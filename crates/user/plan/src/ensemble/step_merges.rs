@@ -174,11 +174,6 @@ impl Ensemble {
         &self.steps.summary
     }
 
-    /// Returns whether every task gets the current directory as an input.
-    pub fn sends_whole_directory(&self) -> bool {
-        self.shared_plan().iter().any(|input| normalize(&input.source).is_empty())
-    }
-
     /// Returns the dependencies that bring one task's input directories up to date. Leaves out the
     /// outputs in `predecessor_files`, which the task already gets.
     pub(super) fn directory_updates(

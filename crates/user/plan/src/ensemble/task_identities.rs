@@ -1,7 +1,9 @@
 //! Computes task identities, by which a resumed run matches its tasks with those of earlier runs.
 //!
-//! An identity is a digest of the task's command, `--env` variables, input names, and outputs with
-//! their destinations. It is stored in run records, so the computation must not change.
+//! A task's *definition* is a digest of its command, `--env` variables, input names, and outputs with
+//! their destinations. That is also its identity, except in a named step, where the identity is a
+//! digest of the name and the arguments. Both are stored in run records, so the computation must not
+//! change.
 
 use std::collections::HashMap;
 use std::env;
@@ -14,7 +16,7 @@ use muster_study::digest::short_digest;
 
 use super::{Ensemble, EnsembleSpec, escape_pattern};
 use crate::arguments::{PlaceholderText, Row};
-use crate::task_options::{InheritedVariables, select_variables};
+use crate::task_options::select_declared;
 
 /// Computes the identities of an ensemble's tasks.
 #[derive(Debug)]
@@ -38,7 +40,7 @@ impl TaskIdentities {
     /// Prepares to compute identities. `spec.result_paths` holds the output directory, followed by
     /// any other result paths.
     pub fn new(spec: &EnsembleSpec, ensemble: &Ensemble) -> TaskIdentities {
-        let mut variables = select_variables(&spec.options.env, InheritedVariables::None);
+        let mut variables = select_declared(&spec.options.env, &spec.settings.environment);
         variables.sort_by(|a, b| a.0.cmp(&b.0));
         let parse = |(name, value): (String, String)| (name, ensemble.parse_placeholders(&value));
         let has_output_dir = spec.result_paths.first().is_some_and(|dir| dir != ".");
@@ -67,15 +69,27 @@ impl TaskIdentities {
     /// Returns the identity of the task with this number, counted from 1.
     pub fn of(&mut self, ensemble: &Ensemble, number: u64) -> u64 {
         if number > TaskIdentities::REORDERABLE_TASKS_MAX {
-            return short_digest(&(self.digest_of_task(ensemble, number), number));
+            return short_digest(&(self.digest_of_row(ensemble, number), number));
         }
         for next in self.identities.len() as u64 + 1..=number {
-            let digest = self.digest_of_task(ensemble, next);
+            let digest = self.digest_of_row(ensemble, next);
             let duplicates = self.duplicate_counts.entry(digest).or_default();
             self.identities.push(digest.wrapping_add(u64::from(*duplicates)));
             *duplicates += 1;
         }
         self.identities[number as usize - 1]
+    }
+
+    /// Returns the definition of a task of a named step.
+    pub fn definition_of(&self, ensemble: &Ensemble, number: u64) -> Option<u64> {
+        ensemble.step.as_ref().map(|_| self.digest_of_task(ensemble, number))
+    }
+
+    fn digest_of_row(&self, ensemble: &Ensemble, number: u64) -> u64 {
+        let Some(name) = &ensemble.step else {
+            return self.digest_of_task(ensemble, number);
+        };
+        short_digest(&(name, ensemble.sources.row_by_number(number).map(|row| row.values)))
     }
 
     fn digest_of_task(&self, ensemble: &Ensemble, number: u64) -> u64 {

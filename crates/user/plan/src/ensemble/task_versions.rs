@@ -9,12 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::env;
 
-use muster_proto::limits::BATCH_MAX;
 use muster_proto::os_text::local_path;
 use muster_proto::os_text::text_of;
 use muster_proto::task::OutputLocation;
 use muster_proto::text::script::Redirection;
-use muster_store::glob::{ExcludedPaths, is_pattern};
+use muster_store::glob::{ExcludedPaths, PathPattern, is_pattern};
 use muster_study::digest::{short_digest, truncate_digest};
 use muster_study::fingerprint;
 use muster_study::fingerprint::{Directories, FileSet, InputState, Listing};
@@ -70,6 +69,9 @@ impl Fingerprinter {
                     .inputs
                     .insert(name, InputState { path, fingerprint, ..InputState::default() });
             }
+            let programs = ensemble.programs_in_path().into_iter();
+            file_set.programs =
+                programs.map(|(name, path)| (name, fingerprint::of_path(&path))).collect();
         }
         file_set
     }
@@ -158,21 +160,6 @@ impl Fingerprinter {
             }
         }
         file_set
-    }
-
-    /// Returns the paths of the shared inputs, and of the inputs of the first `CHECKED_ROWS_MAX`
-    /// tasks. Does not open the files.
-    pub fn input_paths(&self, ensemble: &Ensemble) -> BTreeSet<String> {
-        let task_positions = (0..ensemble.task_count().min(super::CHECKED_ROWS_MAX)).map(Some);
-        let paths_of = |position: &Option<u64>| {
-            Vec::from_iter(self.sources(ensemble, *position).into_values().map(|(path, _)| path))
-        };
-        let positions = Vec::from_iter(task_positions.chain([None]));
-        positions
-            .chunks(BATCH_MAX)
-            .flat_map(|batch| parallel_files::map_rows(batch, paths_of))
-            .flatten()
-            .collect()
     }
 
     /// Returns the uploaded inputs, and the files that the command uses in place.
@@ -291,13 +278,24 @@ impl Ensemble {
         self.declared_outputs().covers(path)
     }
 
-    /// Returns whether a named output of the task at `position` is missing locally.
-    pub fn lacks_output(&self, position: u64, output_dir: &PlaceholderText) -> bool {
-        self.results_of(position, OutputLocation::Master).into_iter().any(|name| {
+    /// Returns a named output of the task at `position` that is missing locally.
+    pub fn missing_output(&self, position: u64, output_dir: &PlaceholderText) -> Option<String> {
+        self.results_of(position, OutputLocation::Master).into_iter().find(|name| {
             let directory =
                 self.in_place().map_or_else(|| self.fill(output_dir, position), |_| ".".to_owned());
-            !is_pattern(&name) && !local_path(&directory).join(local_path(&name)).exists()
+            !is_pattern(name) && !local_path(&directory).join(local_path(name)).exists()
         })
+    }
+
+    /// Returns the wildcards in the command and the inputs of the task at `position`.
+    pub fn wildcards(&self, position: u64) -> Vec<PathPattern> {
+        let row = self.sources.row(position).unwrap_or_else(Row::empty);
+        let inputs =
+            self.inputs.iter().chain(&self.inputs_in_place).filter_map(|input| input.as_word(&row));
+        let words = self.command_pattern.all_words(&row).into_iter().chain(inputs);
+        words
+            .filter_map(|word| Some(PathPattern::new(word.pattern?.trim_start_matches("./"))))
+            .collect()
     }
 
     fn row_at(&self, position: Option<u64>) -> Option<Row> {

@@ -76,6 +76,14 @@ pub fn select_variables(
     select(options, inherited, &all_variables())
 }
 
+/// Returns the variables among `environment` that the `--env` options declare.
+pub fn select_declared(
+    options: &[String],
+    environment: &[(String, String)],
+) -> Vec<(String, String)> {
+    select(options, InheritedVariables::None, environment)
+}
+
 fn all_variables() -> Vec<(String, String)> {
     let text = |text: &std::ffi::OsStr| os_text::encode(text.as_encoded_bytes()).into_owned();
     env::vars_os().map(|(name, value)| (text(&name), text(&value))).collect()

@@ -10,18 +10,17 @@ use muster_host::clock::wall_ms;
 use muster_host::runtime::{join_blocking, spawn_blocking};
 use muster_plan::ensemble::{Ensemble, EnsembleSpec};
 use muster_proto::TaskId;
-use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::earlier_work::Resumed;
+use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::submit::OutputDir;
 use muster_proto::sync::Locked as _;
+use muster_study::decision::Policy;
 use muster_study::dirs;
 use muster_study::records::run_record::RunStart;
 use muster_study::signer::Signer;
 
 use super::notes::print_message;
 use crate::run::{
-    LoggedEnds, Resume, ResumeNotes, ReusedTask, RunEvent, RunObserver, RunPlan, RunPolicy,
-    Submitter,
+    Resume, ResumeNotes, ReusedTask, RunEvent, RunObserver, RunPlan, RunPolicy, Submitter,
 };
 use crate::submit::submit_ensemble::SubmittedPart;
 use crate::{Client, to_ranges};
@@ -32,8 +31,8 @@ pub struct RunRequest {
     pub spec: EnsembleSpec,
     /// The ensemble of `spec`.
     pub ensemble: Ensemble,
-    /// Which earlier outcomes are reused.
-    pub resumed: Resumed,
+    /// Whether earlier outcomes are reused.
+    pub is_resumed: bool,
     /// For each task, the number of the latest run that it depends on, or 0 if there is none.
     pub predecessor_runs: Vec<u64>,
     /// The [`RunStart::command`] digests of all runs that the tasks depend on.
@@ -82,30 +81,34 @@ impl RunRequest {
         master: String,
         policy: &RunPolicy,
     ) -> Result<BegunRun, CommandError> {
-        let resumed = self.resumed;
+        let is_resumed = self.is_resumed;
         let finder = client.data_finder();
         let prepare = move || {
             if self.ensemble.has_site_inputs(0) {
                 // Ignore errors, because the queue reports a missing input when it submits the task.
                 drop(self.ensemble.find_site_inputs(finder));
             }
-            let mut plan = self.into_plan(master)?;
-            let resume = (resumed != Resumed::Nothing).then(|| Resume::read(&mut plan, resumed));
+            let plan = self.into_plan(master)?;
+            let resume = is_resumed.then(|| Resume::read(&plan.start.directory, Policy::default()));
             Ok::<_, CommandError>((resume.transpose()?, plan))
         };
         let (resume, mut plan) = join_blocking(spawn_blocking(prepare)).await?;
         let mut warnings = Vec::new();
         let mut resume_notes = ResumeNotes::default();
         if let Some(mut resume) = resume {
-            if !plan.start.master.is_empty() {
-                resume.query_master(client, &plan).await?;
+            let mut step = resume.match_rows(plan, None)?;
+            if !step.plan.start.master.is_empty() {
+                resume.join(client).await?;
+                resume.query_master(client, &mut step).await?;
             }
-            warnings.extend(resume.other_masters(&plan).iter().map(|name| {
+            warnings.extend(resume.other_masters(&step).iter().map(|name| {
                 format!("some of these tasks were submitted to {name}; they may run there too")
             }));
-            let decide =
-                move || resume.decide(&mut plan, &LoggedEnds::default()).map(|notes| (notes, plan));
-            (resume_notes, plan) = join_blocking(spawn_blocking(decide)).await?;
+            let step = join_blocking(spawn_blocking(move || resume.decide_one(step))).await?;
+            (resume_notes, plan) = (step.notes, step.plan);
+            if let Some(reason) = resume_notes.refusals().pop() {
+                return Err(Refused(reason).into());
+            }
             warnings.extend(resume_notes.commit(false)?);
         }
         let start = plan.start.clone();
@@ -133,6 +136,17 @@ impl RunRequest {
         let mut plan = RunPlan::of_ensemble(&self.spec, self.ensemble, start)?;
         plan.predecessor_runs = self.predecessor_runs;
         Ok(plan)
+    }
+}
+
+/// A map returns a result for every row, so it cannot leave out a row that is in doubt.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.replace("accept it with --keep-outdated", "declare its outputs"))]
+struct Refused(String);
+
+impl Diagnostic for Refused {
+    fn code(&self) -> &'static str {
+        "MU0311"
     }
 }
 

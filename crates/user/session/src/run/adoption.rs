@@ -9,14 +9,19 @@ use muster_proto::os_text::local_path;
 use muster_proto::outcome::Outcome;
 use muster_proto::task_set::{TaskSet, describe_tasks};
 use muster_proto::text::quantity::counted;
-use muster_proto::wire::{KnownState, UpdateTasks, Updated};
+use muster_proto::wire::{KnownState, OptionChanges, UpdateTasks, Updated};
 use muster_proto::{TaskId, tagged};
 use muster_study::records::run_record::{KeptOutputs, PlannedTask, TaskEntry};
 use muster_study::records::submitted_tasks::RunPart;
+use muster_study::study::Settlements;
 
 use super::left_results::{UndeliveredResults, recovered_outcome};
+use super::owners::find_earlier_owners;
+use super::resume::OutdatedFiles;
+use super::retry::retry_at_master;
 use super::{RunEvent, RunObserver, RunPlan};
 use crate::Client;
+use crate::studies::{UpdateReach, record_update};
 
 /// What a resume has decided to do with earlier tasks. The `u64` keys are task numbers in the new
 /// run.
@@ -29,8 +34,19 @@ pub(super) struct Adoption {
     /// The failed and cancelled tasks that will run again and whose results were not collected, and
     /// an `--on-done` task that will be submitted again.
     pub unsuccessful: TaskSet,
-    /// The identities of the kept and the adopted tasks.
+    /// The tasks that the master repeats, because only it has their checkpoints or their inputs.
+    pub to_continue: Vec<AdoptedTask>,
+    pub outdated_files: OutdatedFiles,
+    /// The dismissals of the rows that a killed run has left, and that the plan lacks.
+    pub leftovers: Settlements,
+    /// The earlier task of each row that runs again, with its state.
+    pub earlier_tasks: BTreeMap<u64, (TaskId, KnownState)>,
+    /// The identities of the step's rows, in order.
     pub inherited: Vec<u64>,
+    /// Whether the step needs a new record even if no row runs.
+    pub is_redefined: bool,
+    /// Whether the plan repeats a recorded command, which takes no files from other steps.
+    pub is_retry: bool,
     /// The number and id of each task that has finished at this master and is not run again.
     pub finished_tasks: Vec<(u64, TaskId)>,
     /// The kept and the adopted tasks of a `muster.map`, which returns their results too.
@@ -113,17 +129,31 @@ pub(super) async fn adopt(
     plan: &mut RunPlan,
     observer: &mut dyn RunObserver,
 ) -> Result<Adopted, CommandError> {
-    let adoption = &plan.adoption;
-    client.discard(&adoption.unsuccessful).await?;
-    if !adoption.outdated.is_empty() {
-        observer.observe(RunEvent::Note(format!(
-            "{} of an earlier command: cancelled, because the command, an input file, an option or a variable has changed",
-            describe_tasks(&Vec::from_iter(adoption.outdated.ranges()))
-        )))?;
-        cancel_dependents(client, &adoption.outdated, observer).await?;
-        client.discard(&adoption.outdated).await?;
+    plan.adoption.leftovers.write()?;
+    client.discard(&plan.adoption.unsuccessful).await?;
+    let mut outdated = plan.adoption.outdated.clone();
+    if !plan.adoption.is_retry {
+        outdated.extend(find_earlier_owners(client, plan).await?.ranges());
     }
-    update_options(client, plan, observer).await?;
+    if !outdated.is_empty() {
+        let tasks = outdated.describe();
+        observer.observe(RunEvent::Note(format!(
+            "{tasks} of an earlier command: cancelled, because new tasks replace them"
+        )))?;
+        cancel_dependents(client, &outdated, plan, observer).await?;
+        client.discard(&outdated).await?;
+    }
+    if let Some(dir) = plan.adoption.outdated_files.move_aside()? {
+        plan.ensemble_mut().forget_moved_files();
+        observer.observe(RunEvent::Note(format!(
+            "moved the checkpoints and outputs of earlier tries to {}, because the tasks start afresh",
+            dir.display()
+        )))?;
+    }
+    continue_tasks(client, plan).await?;
+    if !plan.adoption.is_retry {
+        update_options(client, plan, observer).await?;
+    }
     let mut adopted = recover(client, plan).await?;
     adopted.tasks.append(&mut plan.adoption.to_adopt);
     let rows = Vec::from_iter(
@@ -143,6 +173,7 @@ pub(super) async fn adopt(
 async fn cancel_dependents(
     client: &Client,
     replaced: &TaskSet,
+    plan: &RunPlan,
     observer: &mut dyn RunObserver,
 ) -> Result<(), CommandError> {
     let request = UpdateTasks {
@@ -159,8 +190,52 @@ async fn cancel_dependents(
     if own_tasks.is_empty() {
         return Ok(());
     }
-    observer.observe(RunEvent::Warning(format!("{}: also cancelled, because --after-end or --on-done would now run too early; submit any --after-end step again", describe_tasks(&own_tasks))))?;
+    if !plan.adoption.is_retry {
+        observer.observe(RunEvent::Note(format!(
+            "{}: also cancelled, because --after-end or --on-done would now run too early; `muster retry .` submits them again",
+            describe_tasks(&own_tasks)
+        )))?;
+    }
     Ok(client.discard(&own_tasks.into_iter().collect()).await?)
+}
+
+/// Has the master continue the stopped tasks with this command's options, and adopts the new tasks. A
+/// task whose checkpoint the master has dropped meanwhile is submitted like the others.
+async fn continue_tasks(client: &Client, plan: &mut RunPlan) -> Result<(), CommandError> {
+    let stopped = std::mem::take(&mut plan.adoption.to_continue);
+    let ensemble = &plan.ensemble;
+    let changes_of = |task: &AdoptedTask| {
+        let mut updates = ensemble.inherited_updates().iter();
+        let update = updates.find(|update| update.covers(Some(task.number)));
+        let options = ensemble.changeable_options(ensemble.position_of(task.number).unwrap_or(0));
+        options.followed_by(update.map(|update| update.changes.decode()).unwrap_or_default())
+    };
+    for group in stopped.chunk_by(|one, next| changes_of(one) == changes_of(next)) {
+        let options = changes_of(&group[0]);
+        let changes = OptionChanges {
+            cores_milli: options.cores_milli,
+            memory_bytes: options.memory_bytes,
+            disk_bytes: options.disk_bytes,
+            time_limit: options.time_limit.flatten(),
+            retries: options.retries,
+            priority: options.priority,
+            continues: ensemble.has_checkpoints(),
+        };
+        let tasks = TaskSet::of(group.iter().map(|stopped| stopped.task));
+        let retried = retry_at_master(client, &plan.start.master, &tasks, &tasks, changes).await?;
+        record_update(
+            client,
+            &TaskSet::of(retried.values().copied()),
+            &options,
+            UpdateReach::Tasks,
+        )
+        .await?;
+        let continued = group
+            .iter()
+            .filter_map(|old| Some(AdoptedTask { task: *retried.get(&old.task)?, ..*old }));
+        plan.adoption.to_adopt.extend(continued);
+    }
+    Ok(())
 }
 
 /// Asks the master to apply this command's options to the adopted tasks.

@@ -9,7 +9,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 
 use muster_host::clock::wall_ms;
-use muster_proto::outcome::OutcomeKind;
+use muster_proto::outcome::{Failure, OutcomeKind};
 use muster_proto::text::failure_text::describe_outcome;
 use muster_proto::text::shell::quote_line;
 use muster_study::records::recorded_tasks::RecordedTasks;
@@ -96,6 +96,11 @@ impl EndRecorder {
                 .or(conflict),
             has_conflict: task.is_placed && task.conflict().is_some(),
             is_cancelled: outcome.is_cancelled(),
+            is_stopped: match &outcome.kind {
+                OutcomeKind::Ran { ran, .. } => ran.result.as_ref().is_err_and(is_stop),
+                OutcomeKind::GivenUp(failure) => is_stop(failure),
+                OutcomeKind::Cancelled => true,
+            },
             is_in_bash: outcome.is_in_bash(false),
             task: outcome.task,
             delivered_ms: wall_ms(),
@@ -140,9 +145,11 @@ impl EndRecorder {
         streams: &TaskStreams,
         written: [u64; 2],
     ) -> StreamPlace {
-        // A local `muster run` has given the whole output to the user already.
+        // An unnamed local `muster run` has given the whole output to the user already.
         let start = self.records.start_of(run).ok().flatten();
-        let retention = if start.is_none_or(|start| start.master.is_empty() && !start.is_map()) {
+        let retention = if start
+            .is_none_or(|start| start.master.is_empty() && !start.is_map() && start.step.is_none())
+        {
             Retention::Tail { has_succeeded: entry.failure.is_none() }
         } else {
             Retention::Whole { run }
@@ -277,6 +284,18 @@ impl EndRecorder {
         }
         self.writer(part.run)?.add(&entries)
     }
+}
+
+/// Returns whether a failure comes from outside the program, so that its checkpoint is still good.
+pub(super) fn is_stop(failure: &Failure) -> bool {
+    matches!(
+        failure,
+        Failure::TimeLimit
+            | Failure::Cancelled
+            | Failure::OutlastsJobs(_)
+            | Failure::LostTooOften
+            | Failure::Exhausted { .. }
+    )
 }
 
 /// Maximum number of outputs per task that are recorded for `muster runs`.

@@ -67,7 +67,7 @@ impl FinalScan {
         self.finder.begin_batch();
         let touched = self.finder.find_shared(task, end.ended_ms, SharedFiles::InDirectories);
         let snapshot = snapshots::read_start(state, RunPart { run: run.number, read_at })?;
-        let changes = snapshot.map(|snapshot| self.compare(&run.start, snapshot.files, end));
+        let changes = snapshot.map(|snapshot| self.compare(&run.start, snapshot, end));
         let changes = DirectoryChanges { read_at, ..changes.unwrap_or_default() };
         Ok(vec![RunEntry::Touched(touched), RunEntry::Examined(changes)])
     }

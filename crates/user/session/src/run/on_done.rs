@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use muster_plan::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::task::{Argv, Command, Dependency, DependencyKind, InPlace, TaskBody, Template};
-use muster_proto::task_set::TaskRange;
+use muster_proto::task_set::{TaskRange, TaskSet};
 use muster_proto::text::shell::quote_line;
 use muster_proto::{Resources, TaskId, os_text};
 use muster_study::digest::short_digest;
@@ -28,6 +28,8 @@ pub struct OnDoneTask {
     pub(super) number: u64,
     /// The run of the row's earlier try, to which the task is added.
     pub(super) earlier_run: Option<u64>,
+    /// The unfinished tasks of earlier commands that the task must wait for too.
+    pub(super) unfinished: TaskSet,
     /// When the command that submits the task began.
     pub(super) read_at: FileTime,
     /// The directory of the other tasks, if they run in place.
@@ -43,6 +45,7 @@ impl RunPlan {
             identity: short_digest(&("on-done", first_identity)),
             number: self.ensemble.task_count() + 1,
             earlier_run: None,
+            unfinished: TaskSet::default(),
             read_at: self.start.file_time,
             in_place_dir: self.start.is_in_place.then(|| self.start.locate("")),
         });
@@ -75,7 +78,8 @@ impl OnDoneTask {
             in_place: self.in_place_dir.as_deref().map(in_place_settings).transpose()?,
             ..Template::default()
         };
-        let dependencies = after.iter().map(|&(first, last)| Dependency {
+        let after = TaskSet::from_iter(after.iter().copied().chain(self.unfinished.ranges()));
+        let dependencies = after.ranges().map(|(first, last)| Dependency {
             first,
             last,
             kind: DependencyKind::Ended,
@@ -118,4 +122,4 @@ impl Diagnostic for LongCommand {
     }
 }
 
-pub(super) const CATEGORY: &str = "on-done";
+const CATEGORY: &str = "on-done";

@@ -1,20 +1,25 @@
 //! The tasks that a command plans to submit.
 
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use muster_plan::arguments::PlaceholderText;
 use muster_plan::ensemble::{Ensemble, EnsembleSpec, TaskIdentities};
+use muster_plan::task_options::exported_variables;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::text::shell::quote_line;
+use muster_proto::wire::KnownState;
 use muster_study::records::last_submit::LastSubmit;
-use muster_study::records::run_record::RunStart;
-use muster_study::records::submitted_tasks::{RunPart, SubmitDescription};
+use muster_study::records::planned_outputs::{declared_files, owned_files};
+use muster_study::records::run_record::{RunEntry, RunStart, RunVariables};
+use muster_study::records::submitted_tasks::SubmitDescription;
+use muster_study::study::Study;
 
 use super::OnDoneTask;
 use super::adoption::Adoption;
-use super::left_results::UndeliveredResults;
-use super::unfinished::RestOfRun;
-use crate::run::left_results::ReadResults;
+use super::left_results::{ReadResults, UndeliveredResults};
+use crate::submit::plan_recorder::{plan_outputs, recorded_command};
 
 /// The ensemble, with the metadata for the run's record.
 #[derive(Debug)]
@@ -27,12 +32,10 @@ pub struct RunPlan {
     /// Whether the user specified `output_dir`. A later `muster wait` then uses it, whichever
     /// directory it runs in.
     pub has_output_dir: bool,
-    /// The tasks that are retried, if the plan is a retry.
-    pub repeat: Option<Repeat>,
+    /// Whether a retry waits for the tasks, as the recorded `muster run` did.
+    pub is_awaited: bool,
     /// The task of `muster submit --on-done`.
     pub on_done: Option<OnDoneTask>,
-    /// The unfinished tasks of the recorded run that `muster retry --run` completes.
-    pub(super) rest: Option<RestOfRun>,
     /// For each task of a Python `muster.map` call, the number of the latest run that contains one
     /// of the task's predecessors.
     pub(crate) predecessor_runs: Vec<u64>,
@@ -40,18 +43,6 @@ pub struct RunPlan {
     pub(super) identities: TaskIdentities,
     /// The earlier tasks that a resume cancels or adopts.
     pub(super) adoption: Adoption,
-}
-
-/// The earlier tasks that a retry repeats.
-#[derive(Debug)]
-pub struct Repeat {
-    /// The run to which the new tasks are added, if the earlier tasks have a record.
-    pub run: Option<RunPart>,
-    /// The earlier task for each task in the plan.
-    pub tasks: Vec<TaskId>,
-    /// Whether this command only amends the existing tasks with new input files. The master then
-    /// reruns them.
-    pub is_amendment: bool,
 }
 
 impl RunPlan {
@@ -81,6 +72,15 @@ impl RunPlan {
                 .own_files
                 .push(start.recorded_text(stream_path.split('{').next().unwrap_or(stream_path)));
         }
+        start.step.clone_from(&spec.options.step);
+        if !start.master.is_empty() || start.step.is_some() {
+            // A local run's workers inherit its variables, so its tasks have none of their own.
+            let exported = Some(spec.settings.exported.clone()).filter(|found| !found.is_absent());
+            start.context = Some(RunVariables {
+                environment: spec.settings.environment.clone(),
+                exported: exported.unwrap_or_else(exported_variables),
+            });
+        }
         start.is_in_place = ensemble.in_place().is_some();
         (start.is_single, start.command) = (ensemble.is_single(), ensemble.command_digest());
         start.description = Some(SubmitDescription {
@@ -96,9 +96,8 @@ impl RunPlan {
             start,
             output_dir,
             has_output_dir: output_dir_text != "." || spec.map.is_some(),
-            repeat: None,
+            is_awaited: false,
             on_done: None,
-            rest: None,
             predecessor_runs: Vec::new(),
             adoption: Adoption::default(),
         })
@@ -155,16 +154,56 @@ impl RunPlan {
     pub fn new_task_count(&self) -> u64 {
         self.ensemble.task_count() - self.adoption.to_adopt.len() as u64
     }
-}
 
-/// Returns a digest of the argument table, which has one row of values per task.
-pub fn table_digest(ensemble: &Ensemble) -> u64 {
-    let values = ensemble.parse_placeholders("{}");
-    let mut hasher = blake3::Hasher::new();
-    for row in 0..ensemble.task_count() {
-        hasher.update(ensemble.fill(&values, row).as_bytes()).update(&[0]);
+    /// Records a step whose rows are all kept, if it differs from the step's last definition.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be written.
+    pub fn record_without_tasks(&mut self) -> Result<(), CommandError> {
+        self.adoption.leftovers.write()?;
+        if self.adoption.is_redefined {
+            super::submitter::create_record(self)?.add(&[RunEntry::Exit(0)])?;
+        }
+        Ok(())
     }
-    let mut digest = [0; 8];
-    hasher.finalize_xof().fill(&mut digest);
-    u64::from_le_bytes(digest)
+
+    /// Returns the earlier task of each row that runs again, with its state, by the row's number.
+    pub fn take_earlier_tasks(&mut self) -> BTreeMap<u64, (TaskId, KnownState)> {
+        std::mem::take(&mut self.adoption.earlier_tasks)
+    }
+
+    /// Names the row at `position` by its step and its arguments.
+    pub fn label(&self, position: u64) -> String {
+        let arguments = self.ensemble.arguments_of(position);
+        match &self.start.step {
+            None if arguments.is_empty() => recorded_command(&self.ensemble, position),
+            step => {
+                let step = step.as_deref().unwrap_or(self.ensemble.category());
+                format!("{step} {}", quote_line(&arguments)).trim_end().to_owned()
+            }
+        }
+    }
+
+    /// Returns the paths of the outputs that the task at `position` declares by name.
+    pub(super) fn declared_files(&self, position: u64) -> Vec<String> {
+        let planned = plan_outputs(&self.ensemble, &self.output_dir, position);
+        declared_files(&planned).chain(planned.site_outputs.iter().cloned()).collect()
+    }
+
+    /// Returns the digests of the files that the tasks own.
+    pub(super) fn owned_files(&self) -> HashSet<u64> {
+        let positions = 0..self.ensemble.task_count();
+        let tasks =
+            positions.map(|position| plan_outputs(&self.ensemble, &self.output_dir, position));
+        tasks.flat_map(|planned| owned_files(&self.start, &planned)).collect()
+    }
+
+    /// Returns whether the tasks wait for a task of the run with this index in `study`.
+    pub(super) fn waits_for_run(&self, study: &Study, run: usize) -> bool {
+        let awaited = self.ensemble.predecessors();
+        let rows = study.steps[study.step_by_run[run]].rows.iter().map(|row| &study.rows[*row]);
+        let mut tasks =
+            rows.take_while(|_| !awaited.is_empty()).filter_map(|row| row.current().task);
+        self.start.depends_on(&study.runs[run].start) || tasks.any(|task| awaited.contains(task))
+    }
 }

@@ -1,36 +1,134 @@
-//! Decides what happens to each task when the user repeats a command with a `--resume` option
-//! (guarantee U2). The new run either keeps the task's earlier outcome, adopts an earlier task, or
-//! runs the task again.
+//! Brings steps up to date (guarantee U2). A command with a resume option or a name is one step, and
+//! a retry has several.
 //!
-//! The planned tasks are matched with the rows of the directory's [`Study`]. The decision has no
-//! side effects, so `--dry-run` uses it too. `decision` makes it for each task.
+//! 1. [`Resume::match_rows`] finds the rows of a plan in the directory's [`Study`].
+//! 2. [`Resume::query_master`] adds what only the master and its sites know.
+//! 3. [`Resume::add`] gathers the `facts` about each row, with the help of `stamps` and `doubts`.
+//! 4. [`Resume::decide`] calls [`decide`], and `apply` turns its actions into changes of the plans.
+//!
+//! None of this has side effects, so `--dry-run` does the same.
 
-mod decision;
+mod apply;
+mod checkpoints;
+mod doubts;
+mod facts;
+mod notes;
+mod predecessors;
+mod stamps;
+mod summarised_inputs;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::io;
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use muster_host::runtime::{join_blocking, spawn_blocking};
-use muster_plan::ensemble::TaskIdentities;
 use muster_proto::TaskId;
-use muster_proto::diagnostic::CommandError;
-use muster_proto::earlier_work::Resumed;
+use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::task_set::TaskSet;
-use muster_proto::wire::KnownState;
+use muster_proto::wire::{KnownState, OptionChanges};
+use muster_study::decision::{Action, Policy, RowFacts, StepFacts, Wish, decide};
 use muster_study::dirs;
-use muster_study::earlier_runs::EarlierRuns;
 use muster_study::records::recorded_run::{Detail, EntryReader, RecordedRun};
-use muster_study::records::submitted_tasks::SubmittedTasks;
 use muster_study::study::{Row, Study, Try};
+use muster_study::writes::Writes;
 
 use super::final_scan::read_scanned_study;
 use super::stored_outputs::{CheckedOutputs, check_outputs};
-use super::{ResumeNotes, RunPlan, unrecorded_tasks};
+use super::unrecorded_tasks::{KilledRunTasks, find_open_tasks};
+use super::{RunPlan, end_recorder};
+use crate::Client;
 use crate::receive::overlaps::find_overlapped;
 use crate::studies::join_master;
-use crate::{Client, FileError};
+
+pub use checkpoints::OutdatedFiles;
+pub use notes::ResumeNotes;
+pub use predecessors::{SubmittedRows, outputs_of_step, tasks_of_step};
+
+/// The steps of one directory that a command brings up to date.
+#[derive(Debug)]
+pub struct Resume {
+    pub study: Study,
+    policy: Policy,
+    planned: Vec<PlannedStep>,
+    step_facts: Vec<StepFacts>,
+    /// The rows of all planned steps. A row's index here is its *slot*.
+    row_facts: Vec<RowFacts>,
+    /// The index in `planned` of each step of the study that is retried.
+    planned_by_step: HashMap<usize, usize>,
+    /// The slots of the rows of retried steps, by their identities.
+    slots: HashMap<u64, usize>,
+    /// Successful in-place tasks of which two attempts ran at the same time. Their files may be
+    /// corrupt, so the tasks count as failed.
+    overlapped: Option<Vec<TaskId>>,
+    history: OnceCell<FileHistory>,
+    /// The row of each task at the master.
+    rows_by_task: OnceCell<HashMap<TaskId, usize>>,
+    similar_rows: OnceCell<doubts::SimilarRows>,
+    /// The files that the planned rows name.
+    named_files: HashSet<String>,
+}
+
+/// What the study's records say about files.
+#[derive(Debug)]
+struct FileHistory {
+    writes: Writes,
+    /// The paths that Muster itself has written, such as job logs.
+    own_files: HashSet<String>,
+    /// The last row that declares each file, by the file's digest.
+    owners: HashMap<u64, usize>,
+    /// The runs during which each file has changed, each with the file's stamp afterwards.
+    changes: HashMap<String, Vec<(usize, u64)>>,
+    /// The in-place runs that have a task without a recorded outcome.
+    unrecorded_runs: BTreeSet<usize>,
+}
+
+/// A plan, with what the resume has found out about it.
+#[derive(Debug)]
+pub struct PlannedStep {
+    pub plan: RunPlan,
+    pub notes: ResumeNotes,
+    /// Set if the plan repeats a recorded command.
+    pub retry: Option<StepRetry>,
+    /// The outcomes in the command's job log.
+    pub logged: LoggedEnds,
+    /// The identity of the row at each position.
+    pub identities: Vec<u64>,
+    /// The action for the row at each position, after [`Resume::decide`].
+    pub actions: Vec<Action>,
+    /// The step of the study that the plan replaces.
+    replaced: Option<usize>,
+    first_slot: usize,
+    /// What the master knows about earlier tries that have started without succeeding.
+    interrupted: HashMap<TaskId, InterruptedTask>,
+    /// The pending tasks of a killed run that no record lists.
+    unrecorded: KilledRunTasks,
+    stored_outputs: CheckedOutputs,
+}
+
+/// What a retry asks of one step.
+#[derive(Clone, Debug, Default)]
+pub struct StepRetry {
+    /// The step's index in the study.
+    pub step: usize,
+    /// The identities of the selected rows.
+    pub selected: HashSet<u64>,
+    pub reach: Reach,
+    /// The options that the retry overrides.
+    pub changes: OptionChanges,
+}
+
+/// The rows of a step that a retry runs, besides the followers of rows that run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reach {
+    /// The selected rows, even if they are current, forgotten or in doubt.
+    #[default]
+    Selected,
+    /// The selected rows, and the other rows that are outdated.
+    Outdated,
+    /// All rows that are not current.
+    Whole,
+}
 
 /// The task outcomes in a job log.
 #[derive(Debug, Default)]
@@ -40,149 +138,132 @@ pub struct LoggedEnds {
     /// Whether the user gave the log explicitly. If so, the log decides which tasks have finished,
     /// even if the run records disagree.
     pub is_explicit: bool,
-}
-
-/// What is known about the earlier runs of a plan's tasks.
-#[derive(Debug)]
-pub struct Resume {
-    /// Which earlier outcomes are kept. `Resumed::Unchanged` stands for `--resume-changed`.
-    mode: Resumed,
-    /// The rows of the plan's directory.
-    study: Study,
-    /// The identities of the planned tasks that have a row, keyed by position.
-    planned_identities: BTreeMap<u64, u64>,
-    /// The run number of each predecessor.
-    predecessor_runs: BTreeMap<TaskId, u64>,
-    /// What the master knows about earlier tries that have started without succeeding.
-    interrupted: HashMap<TaskId, InterruptedTask>,
-    /// The pending tasks of a killed run that no record lists.
-    unrecorded: unrecorded_tasks::KilledRunTasks,
-    stored_outputs: CheckedOutputs,
-    /// Successful in-place tasks of which two attempts ran at the same time. Their files may be
-    /// corrupt, so the tasks count as failed.
-    overlapped: Vec<TaskId>,
-    /// The digest of the plan's options that `muster update` cannot change. `None` if the master
-    /// cannot update tasks at all.
-    fixed_options: Option<u64>,
+    /// Whether a finished task is skipped whatever has happened to its files, as by GNU parallel.
+    pub is_final: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct InterruptedTask {
-    /// Whether `muster retry --continue` can start from the task's checkpoint.
+    /// Whether the master has a checkpoint of the task.
     can_continue: bool,
+    /// See [`TaskEntry::is_stopped`](muster_study::records::run_record::TaskEntry::is_stopped).
+    is_stopped: bool,
 }
 
 impl Resume {
-    /// Reads the records of the plan's directory.
+    /// Reads the records of a directory.
     ///
     /// # Errors
-    /// Fails if a record cannot be read, or another command is working on some of the tasks.
-    pub fn read(plan: &mut RunPlan, resumed: Resumed) -> Result<Resume, CommandError> {
-        let study = read_scanned_study(&dirs::state()?, &plan.start.directory)?;
-        let mut planned_identities = BTreeMap::new();
-        plan.start.is_resume = true;
-        // Find the planned tasks that have run before. A task with a low number may have had
-        // another number then, because the user can reorder the arguments. A high number is part of
-        // the task's identity, so the task can only match if the records contain that number.
-        let low_numbers = 1..=plan.ensemble.task_count().min(TaskIdentities::REORDERABLE_TASKS_MAX);
-        let numbers =
-            study.rows.iter().filter_map(|row| row.tries.iter().find_map(|one| one.number));
-        let high_numbers = numbers.filter(|number| *number > TaskIdentities::REORDERABLE_TASKS_MAX);
-        for number in low_numbers.chain(high_numbers) {
-            if planned_identities.len() == study.rows.len() {
-                break;
-            }
-            let identity = plan.identities.of(&plan.ensemble, number);
-            let Some((position, row)) = plan.ensemble.position_of(number).zip(study.row(identity))
-            else {
-                continue;
-            };
-            if let Some(run) =
-                row.unfinished_in_run().map(|run| &study.runs[run]).filter(|run| run.is_running)
-            {
-                return Err(conflict_error(
-                    run,
-                    &format!(
-                        "is still working on the tasks to resume; wait for it to finish, or interrupt it (muster runs {})",
-                        run.number
-                    ),
-                ));
-            }
-            planned_identities.insert(position, identity);
-        }
+    /// Fails if a record cannot be read. So do the other methods.
+    pub fn read(directory: &str, policy: Policy) -> Result<Resume, CommandError> {
         Ok(Resume {
-            mode: resumed,
-            study,
-            planned_identities,
-            predecessor_runs: BTreeMap::new(),
-            interrupted: HashMap::new(),
-            unrecorded: unrecorded_tasks::KilledRunTasks::default(),
-            stored_outputs: CheckedOutputs::default(),
-            overlapped: Vec::new(),
-            fixed_options: None,
+            study: read_scanned_study(&dirs::state()?, directory)?,
+            policy,
+            planned: Vec::new(),
+            step_facts: Vec::new(),
+            row_facts: Vec::new(),
+            planned_by_step: HashMap::new(),
+            slots: HashMap::new(),
+            overlapped: None,
+            history: OnceCell::new(),
+            rows_by_task: OnceCell::new(),
+            similar_rows: OnceCell::new(),
+            named_files: HashSet::new(),
         })
+    }
+
+    /// Adds the states of the master's tasks. Call this before [`Resume::add`].
+    pub async fn join(&mut self, client: &Client) -> Result<(), CommandError> {
+        assert!(self.planned.is_empty(), "the facts refer to the rows of the study");
+        self.rows_by_task.take();
+        join_master(client, &mut self.study).await
+    }
+
+    /// Identifies the rows of a plan.
+    ///
+    /// # Errors
+    /// Fails if another command is working on some of the rows.
+    pub fn match_rows(
+        &self,
+        mut plan: RunPlan,
+        retry: Option<StepRetry>,
+    ) -> Result<PlannedStep, CommandError> {
+        plan.start.is_resume = true;
+        let numbers = 1..=plan.ensemble.task_count();
+        let identities = numbers.map(|number| plan.identities.of(&plan.ensemble, number)).collect();
+        let named = plan.start.step.as_ref().and_then(|name| self.study.step_named(name));
+        let step = PlannedStep {
+            replaced: retry.as_ref().map(|retry| retry.step).or(named),
+            plan,
+            notes: ResumeNotes::default(),
+            retry,
+            logged: LoggedEnds::default(),
+            identities,
+            actions: Vec::new(),
+            first_slot: 0,
+            interrupted: HashMap::new(),
+            unrecorded: KilledRunTasks::default(),
+            stored_outputs: CheckedOutputs::default(),
+        };
+        // A retry at a master leaves unfinished rows to the command that waits for them.
+        if step.retry.is_none() || step.plan.is_awaited {
+            let mut runs = self.rows_of(&step).filter_map(Row::unfinished_in_run);
+            if let Some(run) = runs.find(|run| self.study.runs[*run].is_running) {
+                return Err(Conflict::Running(self.study.runs[run].number).into());
+            }
+        }
+        Ok(step)
     }
 
     /// Returns whether the master must be asked, because the records alone do not show what is left
     /// to do.
-    pub fn needs_master(&self, plan: &RunPlan) -> bool {
+    pub fn needs_master(&self, step: &PlannedStep) -> bool {
         let is_done = |row: &&Row| {
-            last_planned(row).is_none_or(|last| last.end.is_some() || last.is_withdrawn)
+            row.last_planned().is_none_or(|last| last.end.is_some() || last.is_withdrawn)
                 && row.outcome().is_some_and(|outcome| outcome.state == KnownState::Done)
         };
-        let ensemble = &plan.ensemble;
-        (self.planned_rows().filter(is_done).count() as u64) < ensemble.task_count()
-            || plan.rest.is_some()
+        let ensemble = &step.plan.ensemble;
+        self.rows_of(step).filter(is_done).count() < step.identities.len()
             || ensemble.has_site_inputs(0)
             || ensemble.has_destinations()
-            || ensemble.dependencies_of(1).next().is_some()
+            || !ensemble.dependencies().is_empty()
     }
 
-    /// Asks the plan's master about open tasks, and its sites about their files.
+    /// Asks the plan's master about interrupted tasks, and its sites about their files.
     ///
     /// # Errors
     /// Fails if the master cannot be reached, or a site cannot tell whether an input exists.
     pub async fn query_master(
         &mut self,
         client: &Client,
-        plan: &RunPlan,
+        step: &mut PlannedStep,
     ) -> Result<(), CommandError> {
-        join_master(client, &mut self.study).await?;
-        self.fixed_options = Some(plan.ensemble.fixed_options_digest());
-        if plan.start.is_in_place && !self.planned_identities.is_empty() {
-            self.overlapped = find_overlapped(client).await;
+        let RunPlan { ensemble, start, .. } = &step.plan;
+        let has_rows = self.rows_of(step).next().is_some();
+        if start.is_in_place && has_rows && self.overlapped.is_none() {
+            self.overlapped = Some(find_overlapped(client).await);
         }
-        let index = SubmittedTasks::read(client.master_id())?;
-        self.predecessor_runs = (plan.ensemble.predecessors().tasks())
-            .filter_map(|task| {
-                Some((task, index.place_in_run(&client.known_numbering(), task)?.0.run))
-            })
-            .collect();
-        self.find_interrupted(client, plan).await?;
-        self.unrecorded = unrecorded_tasks::find_open_tasks(
-            client,
-            &plan.start.master,
-            &plan.start.locate(&plan.start.job_log),
-            &plan.ensemble,
-        )
-        .await?;
-        if !self.planned_identities.is_empty() && plan.ensemble.has_site_inputs(0) {
-            let ensemble = Arc::clone(&plan.ensemble);
+        if step.retry.is_none() {
+            let job_log = start.locate(&start.job_log);
+            step.unrecorded = find_open_tasks(client, &start.master, &job_log, ensemble).await?;
+        }
+        if has_rows && ensemble.has_site_inputs(0) {
+            let ensemble = Arc::clone(ensemble);
             let finder = client.data_finder();
-            let lookup_error =
+            let error =
                 join_blocking(spawn_blocking(move || ensemble.find_site_inputs(finder))).await;
-            // With `--resume-changed`, fail now if a site input cannot be checked. Otherwise its
-            // tasks would run again only to fail.
-            lookup_error.filter(|_| self.mode == Resumed::Unchanged).map_or(Ok(()), Err)?;
+            // The tasks would otherwise run again only to fail.
+            error.filter(|_| !self.policy.keeps_outdated).map_or(Ok(()), Err)?;
         }
         let mut reader = EntryReader::default();
         let mut outcomes = Vec::new();
-        for one in self.planned_rows().filter_map(Row::outcome) {
-            if let Some(offset) = one.end.filter(|_| plan.ensemble.has_destinations()) {
+        for one in self.rows_of(step).filter_map(Row::outcome) {
+            if let Some(offset) = one.end.filter(|_| ensemble.has_destinations()) {
                 outcomes.push(reader.end(self.study.run_of(one), offset)?);
             }
         }
-        self.stored_outputs = check_outputs(client, &Vec::from_iter(&outcomes)).await?;
+        step.stored_outputs = check_outputs(client, &Vec::from_iter(&outcomes)).await?;
+        step.interrupted = self.find_interrupted(client, step).await?;
         Ok(())
     }
 
@@ -190,122 +271,190 @@ impl Resume {
     /// checkpoints, and for a cancelled try that may have invalidated an earlier success. The record
     /// would tell only after a download.
     async fn find_interrupted(
-        &mut self,
+        &self,
         client: &Client,
-        plan: &RunPlan,
-    ) -> Result<(), CommandError> {
-        let tasks = TaskSet::of(self.planned_rows().filter_map(|row| {
-            let last = last_planned(row)?;
-            let matters = plan.ensemble.has_checkpoints() && last.state != KnownState::Done
+        step: &PlannedStep,
+    ) -> Result<HashMap<TaskId, InterruptedTask>, CommandError> {
+        let tasks = TaskSet::of(self.rows_of(step).filter_map(|row| {
+            let last = row.last_planned()?;
+            let matters = step.plan.ensemble.has_checkpoints() && last.is_unsuccessful()
                 || last.state == KnownState::Cancelled
-                    && last.is_pending
+                    && last.end.is_none()
                     && row.outcome().is_some();
             last.task.filter(|_| matters)
         }));
+        let mut interrupted = HashMap::new();
         let add = |record: TaskRecord| {
-            let can_continue = record.has_checkpoints && record.ended_ms.is_some();
-            if can_continue || record.wall.0 > 0 || record.ended_ms.is_none() && record.attempts > 0
-            {
-                self.interrupted.insert(record.task, InterruptedTask { can_continue });
+            if record.has_checkpoints || record.wall.0 > 0 {
+                let is_stopped = record.failure.as_ref().is_none_or(end_recorder::is_stop);
+                let can_continue = record.has_checkpoints && record.retried_as.is_none();
+                interrupted.insert(record.task, InterruptedTask { can_continue, is_stopped });
             }
         };
         client.visit_tasks(&tasks, add).await?;
-        for one in self.study.rows.iter_mut().flat_map(|row| &mut row.tries) {
-            one.may_have_started |= one.state == KnownState::Cancelled
-                && one.task.is_some_and(|task| self.interrupted.contains_key(&task));
-        }
-        Ok(())
+        Ok(interrupted)
     }
 
-    /// Retries failed writes to site storage, by submitting a new task for each. Call this before
-    /// [`Resume::query_master`], which then finds the new tasks.
-    pub async fn store_kept_outputs(&mut self, client: &Client) -> Result<(), CommandError> {
-        join_master(client, &mut self.study).await?;
-        let tasks = TaskSet::of(self.planned_rows().filter_map(Row::task_to_retry));
-        super::store_again(client, &tasks).await.map(drop)
+    /// Retries failed writes to site storage, by submitting a new task for each, and then joins the
+    /// master again.
+    pub async fn store_kept_outputs(
+        &mut self,
+        client: &Client,
+        step: &PlannedStep,
+    ) -> Result<(), CommandError> {
+        let tasks = TaskSet::of(self.rows_of(step).filter_map(Row::task_to_retry));
+        super::store_again(client, &tasks).await?;
+        self.join(client).await
     }
 
     /// Returns the names of other masters that may still have some of the planned tasks.
-    pub fn other_masters(&self, plan: &RunPlan) -> BTreeSet<&str> {
-        let names = self.open_elsewhere().map(|(_, run)| run.start.master.as_str());
-        names.filter(|name| !name.is_empty() && *name != plan.start.master).collect()
+    pub fn other_masters(&self, step: &PlannedStep) -> BTreeSet<&str> {
+        let names = self.open_elsewhere(step).map(|(_, run)| run.start.master.as_str());
+        names.filter(|name| !name.is_empty() && *name != step.plan.start.master).collect()
     }
 
     /// Checks that another master is not working on any of the planned tasks.
     ///
     /// # Errors
     /// Fails if the other master is working on one of the tasks, or cannot be reached.
-    pub async fn check_other_master(&self, client: &Client) -> Result<(), CommandError> {
-        let Some((_, run)) = self.open_elsewhere().next() else {
-            return Ok(());
-        };
-        let mut there = Study::from_records(&run.start.directory, Detail::States)?;
+    pub async fn check_other_master(
+        &self,
+        client: &Client,
+        step: &PlannedStep,
+    ) -> Result<(), CommandError> {
+        let mut there = Study::from_records(&step.plan.start.directory, Detail::States)?;
         join_master(client, &mut there).await?;
         let is_at_work = |one: &&Try| one.is_pending && !one.is_unsuccessful();
-        let open = Vec::from_iter(
-            self.open_elsewhere()
-                .filter_map(|(identity, _)| last_planned(there.row(identity)?).filter(is_at_work)),
-        );
+        let rows = self.open_elsewhere(step).filter_map(|(identity, _)| there.row(identity));
+        let open = Vec::from_iter(rows.filter_map(Row::last_planned).filter(is_at_work));
         let Some(run) = open.first().map(|one| there.run_of(one)) else {
             return Ok(());
         };
-        let tasks = TaskSet::of(open.iter().filter_map(|one| one.task)).describe();
-        let name = &run.start.master;
-        let option = if name.contains(':') { "--master" } else { "--on" };
-        Err(conflict_error(
-            run,
-            &format!(
-                "still has {tasks} at {name}; resume with {option} {name}, or use `muster wait` or `muster cancel` first"
-            ),
-        ))
+        let tasks = TaskSet::of(open.iter().filter_map(|one| one.task));
+        Err(Conflict::OtherMaster { run: run.number, tasks, name: run.start.master.clone() }.into())
     }
 
     /// Returns the identity and run of each task without an outcome that is not at the plan's master.
-    fn open_elsewhere(&self) -> impl Iterator<Item = (u64, &RecordedRun)> {
-        self.planned_rows().filter_map(|row| {
-            let last = last_planned(row)?;
+    fn open_elsewhere(&self, step: &PlannedStep) -> impl Iterator<Item = (u64, &RecordedRun)> {
+        self.rows_of(step).filter_map(|row| {
+            let last = row.last_planned()?;
             let is_open = last.task.is_none() && last.end.is_none() && !last.is_withdrawn;
             is_open.then(|| (row.identity, self.study.run_of(last)))
         })
     }
 
-    fn planned_rows(&self) -> impl Iterator<Item = &Row> {
-        self.planned_identities.values().filter_map(|identity| self.study.row(*identity))
+    fn rows_of(&self, step: &PlannedStep) -> impl Iterator<Item = &Row> {
+        step.identities.iter().filter_map(|identity| self.study.row(*identity))
     }
 
-    /// Removes the kept tasks from the plan, and tells it which tasks to adopt.
+    /// Adds a step after the steps that it waits for.
     ///
     /// # Errors
-    /// Fails if a record or a snapshot of the directory cannot be read.
-    pub fn decide(
-        mut self,
-        plan: &mut RunPlan,
-        logged: &LoggedEnds,
-    ) -> Result<ResumeNotes, CommandError> {
-        let planned = BTreeSet::from_iter(self.planned_identities.values());
-        let is_other_mistake = |row: &Row| is_mistake(row) && !planned.contains(&row.identity);
-        if self.study.rows.iter().any(is_other_mistake) {
-            self.study.find_replaced()?;
+    /// Fails if the plan leaves out an unfinished row of the step that it replaces.
+    pub fn add(&mut self, mut step: PlannedStep) -> Result<(), CommandError> {
+        if self.history.get().is_none() {
+            self.history = FileHistory::read(&self.study)?.into();
         }
-        let earlier = EarlierRuns::load(&mut self.study)?;
-        let mut notes = decision::decide(&self, &earlier, plan, logged)?;
-        notes.has_blocked_output =
-            self.stored_outputs.has_changed && self.mode == Resumed::Unchanged;
-        notes.warnings.append(&mut self.stored_outputs.warnings);
-        Ok(notes)
+        self.drop_rows(&mut step)?;
+        step.first_slot = self.row_facts.len();
+        let gathered = facts::gather(self, &step)?;
+        self.row_facts.extend(gathered.rows);
+        self.named_files.extend(gathered.named_files);
+        self.step_facts.push(gathered.step);
+        step.notes = ResumeNotes { forgotten: step.notes.forgotten, ..gathered.notes };
+        if let Some(retry) = &step.retry {
+            self.planned_by_step.insert(retry.step, self.planned.len());
+            let slots = step.identities.iter().copied().zip(step.first_slot..);
+            let is_own = |slot: usize| self.row_facts[slot].wish != Wish::Leave;
+            self.slots.extend(slots.filter(|(_, slot)| is_own(*slot)));
+        }
+        self.planned.push(step);
+        Ok(())
+    }
+
+    /// Decides about all rows. Each returned plan has only the rows that run or are adopted.
+    pub fn decide(mut self) -> Result<(Vec<PlannedStep>, SubmittedRows), CommandError> {
+        let mut actions = decide(&self.step_facts, &self.row_facts, self.policy).into_iter();
+        let mut steps = std::mem::take(&mut self.planned);
+        let mut rows = SubmittedRows::default();
+        for step in &mut steps {
+            step.actions = actions.by_ref().take(step.identities.len()).collect();
+            rows.add_kept(&self.study, step);
+            apply::apply(&self, step)?;
+        }
+        Ok((steps, rows))
+    }
+
+    /// Decides about the only step of a command.
+    pub fn decide_one(mut self, step: PlannedStep) -> Result<PlannedStep, CommandError> {
+        self.add(step)?;
+        Ok(self.decide()?.0.remove(0))
+    }
+
+    fn history(&self) -> &FileHistory {
+        self.history.get().expect("the history is read before a step is added")
     }
 }
 
-/// Returns whether a row has failed or was cancelled, and still counts.
-fn is_mistake(row: &Row) -> bool {
-    matches!(row.current().state, KnownState::Failed | KnownState::Cancelled) && !row.is_dismissed()
+impl FileHistory {
+    fn read(study: &Study) -> Result<FileHistory, CommandError> {
+        let mut history = FileHistory {
+            writes: Writes::read(study)?,
+            own_files: study.runs.iter().flat_map(|run| run.start.own_files.clone()).collect(),
+            owners: HashMap::new(),
+            changes: HashMap::new(),
+            unrecorded_runs: BTreeSet::new(),
+        };
+        for (index, run) in study.runs.iter().enumerate() {
+            let changes = run.files.changes.values();
+            for (path, stamp) in changes.flat_map(|all| all.added.iter().chain(&all.changed)) {
+                history.changes.entry(path.clone()).or_default().push((index, *stamp));
+            }
+        }
+        for (index, row) in study.rows.iter().enumerate() {
+            let Some(last) = row.last_planned() else { continue };
+            if !study.run_of(last).start.is_in_place {
+                continue;
+            }
+            if last.end.is_none() && !last.is_withdrawn {
+                history.unrecorded_runs.insert(last.run);
+            }
+            for file in study.owned_files(row) {
+                let owner = history.owners.entry(file).or_insert(index);
+                if study.rows[*owner].last().order < last.order {
+                    *owner = index;
+                }
+            }
+        }
+        Ok(history)
+    }
 }
 
-/// Returns the last try that got as far as being planned.
-fn last_planned(row: &Row) -> Option<&Try> {
-    row.tries.iter().rfind(|one| one.planned.is_some())
+/// Unfinished work that a command must not interfere with.
+#[derive(Debug, thiserror::Error)]
+enum Conflict {
+    #[error(
+        "run {0} is still working on the tasks to resume; wait for it to finish, or interrupt it \
+         (muster runs {0})"
+    )]
+    Running(u64),
+    #[error(
+        "run {run} still has {} at {name}; resume with {} {name}, or use `muster wait` or `muster \
+         cancel` first",
+        tasks.describe(),
+        if name.contains(':') { "--master" } else { "--on" }
+    )]
+    OtherMaster { run: u64, tasks: TaskSet, name: String },
+    #[error(
+        "the step no longer has the unfinished {}; to drop these rows, first run `muster cancel {}`",
+        .0.describe(),
+        .0.to_selector()
+    )]
+    Dropped(TaskSet),
 }
 
-fn conflict_error(run: &RecordedRun, reason: &str) -> CommandError {
-    FileError::new(run.path(), io::Error::other(format!("run {} {reason}", run.number))).into()
+impl Diagnostic for Conflict {
+    fn code(&self) -> &'static str {
+        "MU0311"
+    }
 }

@@ -49,7 +49,7 @@ pub(super) async fn check_outputs(
     let mut warnings = Vec::from_iter(changed.iter().take(LISTED_OUTPUTS_MAX).map(|site_path| {
         format!(
             "{site_path} was changed after its task had written it; to compute it again, \
-                 remove it and use --resume-changed; to keep it, use --resume-failed"
+                 remove it and resume; to keep it, add --keep-outdated"
         )
     }));
     warnings.extend(

@@ -15,7 +15,6 @@ use muster_proto::os_text::local_path;
 use muster_proto::task_set::TaskRange;
 use muster_study::dirs;
 use muster_study::records::last_submit::{LastSubmit, SubmitProgress};
-use muster_study::records::remembered_submits::RememberedSubmit;
 use muster_study::records::run_record::{RecordWriter, RunEntry};
 use muster_study::records::submitted_tasks::{
     RunPart, SubmitDescription, SubmitRecorder, add_to_run,
@@ -49,6 +48,8 @@ pub(crate) struct Submitter {
     /// The records of the adopted tasks. Their locks keep other resumes from taking the same tasks.
     _adopted_records: Vec<RecordWriter>,
     has_own_sender: bool,
+    /// Whether the record is kept even without tasks.
+    is_redefined: bool,
     index: Option<SubmitRecorder>,
     last_submit: Option<LastSubmit>,
     /// The task ids that `muster wait last` and `muster wait here` select. For example,
@@ -69,23 +70,21 @@ impl Submitter {
         let is_shared = policy.master_use == MasterUse::Shared;
         let mut options =
             SubmitOptions { collects_results: policy.is_windowed, ..SubmitOptions::default() };
-        // An amendment only uploads new input files for tasks that the master retries itself.
-        if let Some(repeat) = plan.repeat.as_ref().filter(|repeat| repeat.is_amendment) {
-            options.tasks_to_amend.clone_from(&repeat.tasks);
-        } else if is_shared && !policy.has_own_sender {
-            options.new_submit_note = join_submit(&mut plan)?;
+        if is_shared && !policy.has_own_sender {
+            options.begins_submit = join_submit(&mut plan)?;
         }
         let unrecorded =
             adopted.iter().filter(|adopted_task| adopted_task.place.is_none()).count() as u64;
         plan.start.tasks = plan.ensemble.unsubmitted_count() + unrecorded;
-        let (run, record) = open_record(&mut plan, policy)?;
+        let record = policy.is_recorded.then(|| create_record(&mut plan)).transpose()?;
+        let run = record.as_ref().map(|record| RunPart::of(record.number));
         let RunPlan { ensemble, start, output_dir, identities, .. } = plan;
         let recorder = run
             .map(|run| PlanRecorder::new(run, &start, &ensemble, identities, output_dir.clone()));
         options.recorder = recorder.transpose()?.map(|recorder| Arc::new(Mutex::new(recorder)));
         let mut index = None;
         let mut last = None;
-        if is_shared && policy.is_recorded && options.tasks_to_amend.is_empty() {
+        if is_shared && policy.is_recorded {
             let index = index.insert(SubmitRecorder::begin(
                 client.master_id(),
                 &start.master,
@@ -95,7 +94,7 @@ impl Submitter {
                 category: ensemble.category().to_owned(),
                 ..SubmitDescription::default()
             });
-            last = plan.repeat.is_none().then(|| LastSubmit {
+            last = Some(LastSubmit {
                 run: run.map(|part| part.run),
                 ..LastSubmit::of(&start, &start.master)
             });
@@ -108,6 +107,7 @@ impl Submitter {
         let mut submitter = Submitter {
             _adopted_records: adopted_runs.into_iter().filter_map(lock).collect(),
             has_own_sender: policy.has_own_sender,
+            is_redefined: plan.adoption.is_redefined,
             rows: TaskRows::default(),
             adopted: adopted
                 .iter()
@@ -209,10 +209,7 @@ impl Submitter {
     ) -> impl Future<Output = Result<(), CommandError>> + use<'a> {
         let ensemble = Arc::clone(&self.ensemble);
         let options = self.options.clone();
-        // An amendment of in-place tasks has nothing to upload, because those tasks use the user's
-        // files directly.
-        let sends_nothing = ensemble.unsubmitted_count() == 0
-            || ensemble.in_place().is_some() && !options.tasks_to_amend.is_empty();
+        let sends_nothing = ensemble.unsubmitted_count() == 0;
         let record_plan = self.record_plan(sends_nothing);
         async move {
             record_plan.await?;
@@ -255,9 +252,7 @@ impl Submitter {
         }
         // Withdraw the tasks that were recorded but never submitted. The recorder is locked while
         // it reads input files, so only try the lock: an interrupted command should not wait.
-        if let Some(Ok(mut recorder)) = self.options.recorder.take().map(Mutex::try_lock_owned)
-            && self.options.tasks_to_amend.is_empty()
-        {
+        if let Some(Ok(mut recorder)) = self.options.recorder.take().map(Mutex::try_lock_owned) {
             let unsent = self.rows.submitted() - self.adopted.len() as u64
                 ..recorder.next_position.min(self.ensemble.unsubmitted_count());
             recorder.withdraw(&self.ensemble, self.unreadable.iter().copied().chain(unsent))?;
@@ -265,7 +260,7 @@ impl Submitter {
         // Discard the record of a new `muster submit` if no task reached the master.
         if self.rows.submitted() == self.unreadable.len() as u64
             && !self.options.collects_results
-            && self.run.is_some_and(|part| part.read_at.is_none())
+            && !(self.is_redefined && self.ensemble.task_count() == 0)
         {
             self.record.take().inspect(RecordWriter::discard);
         }
@@ -324,9 +319,8 @@ impl Submitter {
 /// Makes the plan's tasks join a submit, which the master knows by a random key. Also attaches the
 /// signed output directory to the tasks.
 ///
-/// If the tasks have no key yet, starts a new submit and returns the signed command-line arguments,
-/// which the master stores for retries.
-fn join_submit(plan: &mut RunPlan) -> Result<Option<Vec<u8>>, CommandError> {
+/// If the tasks have no key yet, starts a new submit and returns true.
+fn join_submit(plan: &mut RunPlan) -> Result<bool, CommandError> {
     let signer = Signer::open()?;
     let base = local_path(&plan.start.directory);
     let output_dir = if plan.has_output_dir {
@@ -335,44 +329,13 @@ fn join_submit(plan: &mut RunPlan) -> Result<Option<Vec<u8>>, CommandError> {
         plan.ensemble.parse_placeholders("")
     };
     plan.ensemble_mut().store_output_dir(&output_dir, base, signer.clone());
-    let start = &mut plan.start;
-    let mut signed_arguments = None;
-    start.key = plan.ensemble.submit_key();
-    if start.key.is_none() {
-        let key =
-            *start.key.insert(random_key().map_err(|source| FileError::new("getrandom", source))?);
-        // The variables of in-place tasks must not leave the account.
-        let context = start.context.as_ref().filter(|_| !start.is_in_place);
-        signed_arguments = context.and_then(|context| {
-            RememberedSubmit::note(&signer, &start.words[1..], context, start.table)
-        });
-        // The environment variables in `context` may contain secrets, so record them locally only
-        // if the master cannot store them.
-        start.context.take_if(|_| signed_arguments.is_some());
-        signed_arguments.get_or_insert_default();
-        plan.ensemble_mut().join_submit(key);
-    }
-    Ok(signed_arguments)
-}
-
-/// Returns the run that the plan's tasks belong to. Also returns a writer for the run's record, if
-/// this command has to record the run's exit status.
-fn open_record(
-    plan: &mut RunPlan,
-    policy: &RunPolicy,
-) -> Result<(Option<RunPart>, Option<RecordWriter>), CommandError> {
-    Ok(match (&plan.rest, &plan.repeat) {
-        // `muster retry --run` submits the rest of a recorded run.
-        (Some(rest), _) => {
-            (Some(rest.part), Some(RecordWriter::reopen(&dirs::state()?, rest.part.run)?))
-        }
-        (None, Some(repeat)) if repeat.run.is_some() || repeat.is_amendment => (repeat.run, None),
-        (None, _) if !policy.is_recorded => (None, None),
-        (None, _) => {
-            let record = create_record(plan)?;
-            (Some(RunPart::of(record.number)), Some(record))
-        }
-    })
+    let earlier_key = plan.ensemble.submit_key();
+    let key = earlier_key
+        .map_or_else(random_key, Ok)
+        .map_err(|source| FileError::new("getrandom", source))?;
+    plan.start.key = Some(key);
+    plan.ensemble_mut().join_submit(key);
+    Ok(earlier_key.is_none())
 }
 
 /// Merges consecutive `(id, number)` pairs: `(50, 3)` and `(51, 4)` become `(3, (50, 51))`.
@@ -387,13 +350,14 @@ fn merge_consecutive(tasks: &[(TaskId, u64)]) -> impl Iterator<Item = (u64, Task
     })
 }
 
-fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandError> {
+pub(super) fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandError> {
+    let arguments = std::mem::take(&mut plan.ensemble_mut().argument_files);
     let RunPlan { ensemble, start, identities, adoption, .. } = plan;
     start.predecessors = ensemble.predecessors().ranges().collect();
     start.dependencies = ensemble.dependencies().to_vec();
-    if !start.is_map() {
-        start.earlier_steps = ensemble.earlier_steps().clone();
-    }
+    let awaited_commands = std::mem::take(&mut start.earlier_steps.commands);
+    start.earlier_steps = ensemble.earlier_steps().clone();
+    start.earlier_steps.commands.extend(awaited_commands);
     start.excluded = ensemble.excluded().to_vec();
     start.running_max = ensemble.running_max();
     start.fixed_options = Some(ensemble.fixed_options_digest());
@@ -406,6 +370,7 @@ fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandError> {
         .map(|position| identities.of(ensemble, ensemble.number_of(position)));
     let mut entries = vec![RunEntry::Open(task_identities.collect())];
     entries.extend(ensemble.map_spec().map(|map| RunEntry::Map(map.to_stored())));
+    entries.extend((!arguments.is_empty()).then_some(RunEntry::Arguments(arguments)));
     let inherited = std::mem::take(&mut adoption.inherited);
     entries.extend((!inherited.is_empty()).then_some(RunEntry::Inherited(inherited)));
     entries.extend(ensemble.inherited_updates().iter().cloned().map(RunEntry::Updated));

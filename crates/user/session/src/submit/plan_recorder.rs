@@ -6,6 +6,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
+use std::path::PathBuf;
 
 use muster_plan::arguments::PlaceholderText;
 use muster_plan::ensemble::{Ensemble, Fingerprinter, TaskIdentities};
@@ -15,10 +16,10 @@ use muster_proto::text::shell::quote_line;
 use muster_study::digest::short_digest;
 use muster_study::dirs;
 use muster_study::fingerprint::FileSet;
-use muster_study::records::recorded_run::{Detail, RecordedRun};
-use muster_study::records::run_record::{PlannedTask, RecordWriter, RunEntry, RunRecord, RunStart};
-use muster_study::records::snapshots;
+use muster_study::records::planned_outputs::owned_files;
+use muster_study::records::run_record::{PlannedTask, RecordWriter, RunEntry, RunStart};
 use muster_study::records::submitted_tasks::RunPart;
+use muster_study::records::{output_claims, snapshots};
 
 use crate::FileError;
 
@@ -26,8 +27,8 @@ use crate::FileError;
 #[derive(Debug)]
 pub(crate) struct PlanRecorder {
     writer: RecordWriter,
-    /// The run, and whether this is its original submit or a retry.
-    part: RunPart,
+    start: RunStart,
+    state: PathBuf,
     /// Computes each task's identity.
     identities: TaskIdentities,
     fingerprinter: Fingerprinter,
@@ -36,9 +37,6 @@ pub(crate) struct PlanRecorder {
     shared: Option<FileSet>,
     /// The fingerprints of the input directories whose listings are already in the record.
     recorded_directories: HashSet<u64>,
-    /// For a retry, the identities of the tasks as first submitted, by number. A retry reuses them,
-    /// because an identity depends on environment variables that may have changed since then.
-    originals: HashMap<u64, u64>,
     /// The position after the last recorded task.
     pub next_position: u64,
     /// The digests of the files that the last [`PlanRecorder::read`] has hashed.
@@ -57,26 +55,15 @@ impl PlanRecorder {
         // A snapshot causes a later scan, which a directory that is not sent must be spared.
         let seen_files = ensemble.seen_files().filter(|files| !files.is_empty());
         snapshots::write_start(&state, part, start, seen_files)?;
-        // `read_at` is set only for a retry.
-        let record = part.read_at.map(|_| RunRecord::open(&state, part.run)).transpose()?;
-        let mut originals = HashMap::new();
-        if let Some(record) = record.flatten() {
-            let run = RecordedRun::replay(record, Detail::States)?;
-            let first_lines = run
-                .numbers()
-                .into_iter()
-                .filter_map(|number| Some((number, run.planned_lines(number).next()?.identity)));
-            originals.extend(first_lines);
-        }
         Ok(PlanRecorder {
             writer: RecordWriter::reopen(&state, part.run)?,
-            part,
+            start: start.clone(),
+            state,
             identities,
             fingerprinter: Fingerprinter::new(start),
             output_dir,
             shared: None,
             recorded_directories: HashSet::new(),
-            originals,
             next_position: 0,
             digests: HashMap::new(),
         })
@@ -114,35 +101,30 @@ impl PlanRecorder {
         let mut entries = Vec::from_iter(
             new_directories.map(|(fingerprint, listing)| RunEntry::Directory(fingerprint, listing)),
         );
-        let read_at = self.part.read_at;
+        let mut claims = Vec::new();
         let options = ensemble.options_digest();
         if let Some(mut shared) = self.shared.take() {
             ensemble.add_site_digests(&mut shared);
-            entries.push(RunEntry::Shared(read_at, shared));
+            entries.push(RunEntry::Shared(None, shared));
         }
         for (position, mut files) in task_files {
             ensemble.add_site_digests(&mut files);
-            let output_dir = Some(ensemble.fill(&self.output_dir, position))
-                .filter(|output_dir| output_dir != "." && ensemble.in_place().is_none());
             let number = ensemble.number_of(position);
-            entries.push(RunEntry::Planned(PlannedTask {
+            let planned = PlannedTask {
                 number,
-                identity: self.identity(ensemble, number),
-                command: recorded_command(ensemble, position),
-                place: output_dir.unwrap_or_default(),
-                outputs: ensemble.results_of(position, OutputLocation::Master),
-                renamed_outputs: ensemble.renamed_outputs(position),
-                site_outputs: ensemble.results_of(position, OutputLocation::Site),
+                identity: self.identities.of(ensemble, number),
+                definition: self.identities.definition_of(ensemble, number),
                 destinations: ensemble.destinations_at(position),
                 files: Some(files),
-                read_at,
-                options: read_at.is_none().then(|| options_of(ensemble, options, position)),
-                arguments: (ensemble.in_place().is_some() || ensemble.has_outputs())
-                    .then(|| short_digest(&ensemble.arguments_of(position))),
-                on_done: None,
-            }));
+                options: Some(options_of(ensemble, options, position)),
+                arguments: Some(short_digest(&ensemble.arguments_of(position))),
+                ..plan_outputs(ensemble, &self.output_dir, position)
+            };
+            claims.extend(owned_files(&self.start, &planned));
+            entries.push(RunEntry::Planned(planned));
             self.next_position = position + 1;
         }
+        output_claims::add(&self.state, &self.start, self.writer.number, &claims)?;
         self.writer.add(&entries)
     }
 
@@ -153,13 +135,27 @@ impl PlanRecorder {
         positions: impl Iterator<Item = u64>,
     ) -> Result<(), FileError> {
         let entries = Vec::from_iter(positions.map(|position| {
-            RunEntry::Withdrawn(self.identity(ensemble, ensemble.number_of(position)))
+            RunEntry::Withdrawn(self.identities.of(ensemble, ensemble.number_of(position)))
         }));
         self.writer.add(&entries)
     }
+}
 
-    fn identity(&mut self, ensemble: &Ensemble, number: u64) -> u64 {
-        self.originals.get(&number).copied().unwrap_or_else(|| self.identities.of(ensemble, number))
+/// Returns the command and the outputs of the task at `position`, as its record has them.
+pub(crate) fn plan_outputs(
+    ensemble: &Ensemble,
+    output_dir: &PlaceholderText,
+    position: u64,
+) -> PlannedTask {
+    let dir = Some(ensemble.fill(output_dir, position))
+        .filter(|dir| dir != "." && ensemble.in_place().is_none());
+    PlannedTask {
+        command: recorded_command(ensemble, position),
+        place: dir.unwrap_or_default(),
+        outputs: ensemble.results_of(position, OutputLocation::Master),
+        renamed_outputs: ensemble.renamed_outputs(position),
+        site_outputs: ensemble.results_of(position, OutputLocation::Site),
+        ..PlannedTask::default()
     }
 }
 

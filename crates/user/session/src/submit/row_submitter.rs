@@ -47,7 +47,7 @@ impl<'a> RowSubmitter<'a> {
         options: SubmitOptions,
     ) -> RowSubmitter<'a> {
         RowSubmitter {
-            next_row: options.new_submit_note.as_ref().map(|_| 0),
+            next_row: options.begins_submit.then_some(0),
             client,
             ensemble,
             template,
@@ -81,10 +81,6 @@ impl<'a> RowSubmitter<'a> {
     }
 
     fn request_of(&self, position: u64) -> RowSettings {
-        // A retry that only uploads new files keeps the task's original resources.
-        if !self.options.tasks_to_amend.is_empty() {
-            return RowSettings::default();
-        }
         let mut updates = self.ensemble.inherited_updates().iter();
         RowSettings {
             request: self.ensemble.request_of(position),
@@ -95,10 +91,7 @@ impl<'a> RowSubmitter<'a> {
 
     /// Returns how many leading tasks can be sent in one frame with several templates.
     fn count_for_multi_template_frame(&self, tasks: &UnsubmittedRows) -> usize {
-        let options = &self.options;
-        let needs_single_template =
-            options.new_submit_note.is_some() || !options.tasks_to_amend.is_empty();
-        if needs_single_template || !self.ensemble.has_row_requests() {
+        if self.options.begins_submit || !self.ensemble.has_row_requests() {
             return 0;
         }
         let template_bytes = self.template.weight();
@@ -156,15 +149,9 @@ impl<'a> RowSubmitter<'a> {
         // Each pair is a row, counted from 0, and a task digest. A digest of 0 means none.
         let row_numbers = row_numbers.map(|position| (self.ensemble.number_of(*position) - 1, 0));
         let tasks = NewTasks {
-            amends: positions
-                .iter()
-                .filter_map(|position| {
-                    options.tasks_to_amend.get(usize::try_from(*position).ok()?).copied()
-                })
-                .collect(),
             rows: row_numbers.collect(),
             bodies,
-            begins: options.new_submit_note.take(),
+            begins: std::mem::take(&mut options.begins_submit).then(Vec::new),
             is_held: false,
         };
         self.client.submit_rows(&template, tasks).await

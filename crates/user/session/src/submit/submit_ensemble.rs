@@ -48,14 +48,10 @@ impl SubmittedPart {
 /// Options for submitting an ensemble.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SubmitOptions {
-    /// If set, the tasks begin a new submit, and the master stores these bytes (the signed
-    /// command-line arguments) with it. If `None`, the tasks are added to an existing submit.
-    pub new_submit_note: Option<Vec<u8>>,
+    /// Whether the tasks begin a new submit. Otherwise they are added to an existing one, if any.
+    pub begins_submit: bool,
     /// Records each task before it is submitted.
     pub recorder: Option<Arc<Mutex<PlanRecorder>>>,
-    /// Set by a retry that only uploads new inputs, and empty otherwise. For each row, names the
-    /// failed task that gets the row's inputs.
-    pub tasks_to_amend: Vec<TaskId>,
     /// Whether the caller collects results while submitting. If so, uploads wait for free space at
     /// the master.
     pub collects_results: bool,

@@ -12,8 +12,10 @@ use muster_proto::TaskId;
 use muster_proto::wire::KnownState;
 use muster_store::FileError;
 
+use super::planned_outputs::owned_files;
 use super::run_record::{
-    PlannedTask, RECORD_VERSION, RunEntry, RunRecord, RunStart, Settlement, StoredMap, TaskEntry,
+    Acceptance, ArgumentFiles, PlannedTask, RECORD_VERSION, RunEntry, RunRecord, RunStart,
+    Settlement, StoredMap, TaskEntry,
 };
 use super::snapshots::DirectoryChanges;
 use super::updates::RunUpdate;
@@ -23,9 +25,8 @@ use crate::lines::LineReader;
 
 /// The summary of a run's record.
 ///
-/// A run submits tasks once at its start and once for each retry. These *parts* are told apart by
-/// `read_at`. It is `None` for the first submit. For a retry, it is the time at which the retry
-/// read the input files again.
+/// Tasks can be added to a run later, such as its `--on-done` task. These *parts* are told apart by
+/// `read_at`. It is `None` for the first submit, and otherwise the time of the addition.
 #[derive(Debug)]
 pub struct RecordedRun {
     pub number: u64,
@@ -36,13 +37,17 @@ pub struct RecordedRun {
     pub exit: Option<i32>,
     /// When the run's last task ended, in milliseconds since 1970.
     pub ended_ms: u64,
-    /// The identities of the earlier tasks that the run has kept or adopted.
+    /// See [`RunEntry::Inherited`].
     pub inherited: Vec<u64>,
     pub updates: Vec<RunUpdate>,
     /// Empty unless the record was read with [`Detail::Files`].
     pub files: RunFiles,
     /// The lines of the planned tasks, by task number and offset.
     planned: BTreeMap<(u64, u64), TaskLine>,
+    /// The offset of each planned line with each of its [`owned_files`], in order.
+    owned: Vec<(u64, u64)>,
+    /// The acceptances, each with its offset.
+    accepted: Vec<(u64, Acceptance)>,
     /// The lines of the ended tasks, by task number and offset.
     ends: BTreeMap<(u64, u64), TaskLine>,
     /// The identities that the run listed before it submitted anything.
@@ -72,6 +77,7 @@ pub enum Detail {
 pub struct RunFiles {
     /// The arguments of `muster.map`, if the run came from that function.
     pub map: Option<Arc<StoredMap>>,
+    pub arguments: ArgumentFiles,
     /// The files that all tasks share.
     pub shared: HashMap<Option<FileTime>, (FileSet, InputsByPath)>,
     /// The offsets of the lines that list writes to shared files.
@@ -121,6 +127,8 @@ impl RecordedRun {
             updates: Vec::new(),
             files: RunFiles::default(),
             planned: BTreeMap::new(),
+            owned: Vec::new(),
+            accepted: Vec::new(),
             ends: BTreeMap::new(),
             listed: Vec::new(),
             withdrawn: HashMap::new(),
@@ -155,6 +163,8 @@ impl RecordedRun {
                     part: self.add_part(task.read_at, 0),
                 };
                 self.planned.insert((task.number, offset), line);
+                self.owned
+                    .extend(owned_files(&self.start, &task).into_iter().map(|file| (offset, file)));
             }
             RunEntry::Task(end) => self.add_end(offset, &end),
             RunEntry::Withdrawn(identity) => drop(self.withdrawn.insert(identity, offset)),
@@ -163,8 +173,10 @@ impl RecordedRun {
             ),
             RunEntry::UnlistedDismissed => self.are_unlisted_dismissed = true,
             RunEntry::Updated(update) => self.updates.push(update),
+            RunEntry::Accepted(acceptance) => self.accepted.push((offset, acceptance)),
             RunEntry::Exit(code) => self.exit = Some(code),
             _ if self.detail == Detail::States => {}
+            RunEntry::Arguments(files) => self.files.arguments = files,
             RunEntry::Map(map) => self.files.map = Some(map.into()),
             RunEntry::Shared(read_at, files) => {
                 let by_path = InputsByPath::of(&files);
@@ -289,6 +301,18 @@ impl RecordedRun {
         self.planned.keys().any(|(number, _)| self.end_lines(*number).next().is_none())
     }
 
+    /// Returns the [`owned_files`] of the task that was planned at `offset`.
+    pub fn owned_files(&self, offset: u64) -> impl Iterator<Item = u64> {
+        let rest = &self.owned[self.owned.partition_point(|(line, _)| *line < offset)..];
+        rest.iter().take_while(move |(line, _)| *line == offset).map(|(_, file)| *file)
+    }
+
+    /// Returns the last acceptance of the row `identity` after the line at offset `planned`.
+    pub fn acceptance(&self, identity: u64, planned: Option<u64>) -> Option<&Acceptance> {
+        let later = self.accepted.iter().filter(|(offset, _)| Some(*offset) > planned);
+        later.map(|(_, acceptance)| acceptance).rfind(|found| found.rows.contains_key(&identity))
+    }
+
     /// Returns whether a task was withdrawn after the line at `offset`.
     pub fn is_withdrawn(&self, identity: u64, offset: u64) -> bool {
         self.withdrawn.get(&identity).is_some_and(|withdrawn| *withdrawn > offset)
@@ -310,6 +334,7 @@ impl RecordedRun {
     pub(super) fn forget(&mut self, number: u64) {
         self.planned.extract_if((number, 0)..=(number, u64::MAX), |_, _| true).for_each(drop);
         self.ends.clear();
+        self.owned = Vec::new();
     }
 }
 

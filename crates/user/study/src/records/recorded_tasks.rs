@@ -13,8 +13,8 @@ use muster_store::FileError;
 use super::recorded_run::{EntryReader, RecordedRun};
 use super::run_record::{PlannedTask, RunRecord, RunStart, TaskEntry};
 use super::submitted_tasks::{RunPart, RunPlace, SubmitDescription, SubmittedTasks};
+use crate::dirs;
 use crate::file_time::FileTime;
-use crate::{dirs, fingerprint};
 
 /// The records of the runs at one master. Each record is read when one of its tasks is first looked
 /// up.
@@ -254,18 +254,4 @@ impl RecordedTasks {
     }
 }
 
-impl TaskInRun<'_> {
-    /// Returns whether the task succeeded and one of its output files has changed since it was
-    /// downloaded.
-    pub fn has_edited_output(self) -> bool {
-        self.end.filter(|end| end.failure.is_none() && !self.run.start.is_in_place).is_some_and(
-            |end| {
-                end.touched.iter().any(|file| {
-                    let current = fingerprint::of_path(&self.run.start.locate(&file.path));
-                    file.fingerprint != fingerprint::UNCOMPARED
-                        && ![file.fingerprint, fingerprint::MISSING].contains(&current)
-                })
-            },
-        )
-    }
-}
+impl TaskInRun<'_> {}

@@ -68,7 +68,8 @@ impl RunIndex {
         Ok(RunRecord::open(&self.state, run).unwrap_or(None))
     }
 
-    fn runs_of(&self, key: &str) -> Vec<u64> {
+    /// Returns the runs that may have been started in the directory `key`.
+    pub fn runs_of(&self, key: &str) -> Vec<u64> {
         if self.is_complete {
             numbered_entries(&key_dir(&self.state, key))
         } else {

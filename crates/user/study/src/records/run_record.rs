@@ -6,30 +6,31 @@
 //!
 //! An unreadable record is an error, because ignoring it would hide the run's results and failures.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, BufRead as _, BufReader};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
 use muster_migrate::run_record::{InputSummary, convert_entry};
 use muster_proto::os_text::local_path;
 use muster_proto::os_text::text_of;
 use muster_proto::outcome::{ReturnedFile, RunResult};
 use muster_proto::submit::SubmitKey;
-use muster_proto::task::{DataPlace, FileRef, SiteDestination};
+use muster_proto::sync::Locked as _;
+use muster_proto::task::{DataPlace, ExportedVariables, FileRef, SiteDestination};
 use muster_proto::{Digest, TaskId};
 use muster_store::FileError;
 use serde::{Deserialize, Serialize};
 
-use crate::dependency::TaskDependency;
+use crate::dependency::{StepWait, TaskDependency};
 use crate::digest::truncate_digest;
 use crate::file_time::{FileTime, file_system_time, to_ms};
 use crate::fingerprint::{FileSet, Listing, TouchedFile};
 use crate::lines::OnDamage;
 use crate::paths::normalize;
-use crate::records::remembered_submits::SubmitContext;
 use crate::records::run_index;
 use crate::records::snapshots::{self, DirectoryChanges};
 use crate::records::submitted_tasks::SubmitDescription;
@@ -80,7 +81,7 @@ pub struct RunStart {
     pub has_fingerprints: bool,
     /// Whether the command has no argument lists, so that all files belong to its only task.
     pub is_single: bool,
-    /// The digest of the tasks' command, before each task's arguments are filled in.
+    /// The digest of the step's name, or else of the command without its arguments.
     pub command: u64,
     /// The master's name; empty if the run started its own local master.
     pub master: String,
@@ -100,15 +101,33 @@ pub struct RunStart {
     pub own_files: Vec<String>,
     /// What `muster wait` needs to know about the tasks.
     pub description: Option<SubmitDescription>,
-    /// The resolved environment and dependencies, which a retry needs. Recorded here only if the
-    /// master cannot store them.
-    pub context: Option<SubmitContext>,
-    /// The digest of the table of task arguments, if the table comes from a file.
-    pub table: Option<u64>,
+    /// The tasks' variables, which a retry keeps. `None` for an unnamed local run.
+    pub context: Option<RunVariables>,
+    /// The name of the run's step.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub step: Option<String>,
+    /// For a retry, the number of its step's first run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_run: Option<u64>,
+    /// The named steps that the tasks wait for. Their tasks are among `dependencies`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub awaited_steps: Vec<(String, StepWait)>,
     /// The options that `muster update` can change, as the command gave them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub options: Option<EncodedChanges>,
 }
+
+/// The environment variables of a run's tasks.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RunVariables {
+    /// The variables that the options declared.
+    pub environment: Vec<(String, String)>,
+    pub exported: ExportedVariables,
+}
+
+/// The contents of a command's argument files, by their names. `-` is standard input.
+pub type ArgumentFiles = BTreeMap<String, String>;
 
 /// The arguments of a call of `muster.map`. Only the planner reads them.
 pub type StoredMap = serde_json::Value;
@@ -176,6 +195,13 @@ impl RunStart {
     /// Returns whether this run depends on any run of `other`'s command.
     pub fn depends_on(&self, other: &RunStart) -> bool {
         self.earlier_steps.commands.contains(&other.command)
+    }
+
+    /// Returns whether an option such as `--after-end` makes all tasks of this run wait for `task`.
+    pub fn names_predecessor(&self, task: TaskId) -> bool {
+        self.dependencies.iter().any(|dependency| {
+            matches!(dependency, TaskDependency::Common(common) if (common.first..=common.last).contains(&task))
+        })
     }
 
     /// Converts a path in the run's command to the form used in the record.
@@ -247,8 +273,12 @@ impl RunStart {
 pub enum RunEntry {
     /// The identities of the tasks that are still open, which the run is going to execute.
     Open(Vec<u64>),
-    /// The identities of the earlier tasks that a resume has kept or adopted.
+    /// The identities of the rows of a resume in their order, including the kept and adopted rows.
     Inherited(Vec<u64>),
+    /// The argument files, for a retry that cannot read them again.
+    Arguments(ArgumentFiles),
+    /// `--keep-outdated` has accepted results of this run.
+    Accepted(Acceptance),
     /// The arguments of `muster.map`, for a retry.
     Map(StoredMap),
     /// A task that is about to be submitted.
@@ -280,6 +310,20 @@ pub enum RunEntry {
     Exit(i32),
 }
 
+/// The state of things at which outdated results were accepted as current.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Acceptance {
+    /// The number of the study's newest run.
+    pub newest_run: u64,
+    /// The files that all tasks share.
+    pub shared: FileSet,
+    /// The [`PlannedTask::definition`] and the own files of each row, by its identity.
+    pub rows: BTreeMap<u64, (Option<u64>, FileSet)>,
+    /// The files that have caused a doubt.
+    pub doubted: BTreeSet<String>,
+}
+
 /// Why a task without a delivered success does not count against its row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -298,6 +342,10 @@ pub struct PlannedTask {
     pub number: u64,
     /// The digest by which the task is matched across runs.
     pub identity: u64,
+    /// In a named step, the digest of the command, `--env` and the names of the files. Otherwise the
+    /// identity covers these.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub definition: Option<u64>,
     pub command: String,
     /// The output directory.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -323,7 +371,7 @@ pub struct PlannedTask {
     /// changed them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub options: Option<u64>,
-    /// The digest of the task's arguments, if the task can write to the user's directory.
+    /// The digest of the task's arguments.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub arguments: Option<u64>,
     /// The shell command, if this is the run's `--on-done` task.
@@ -372,6 +420,9 @@ pub struct TaskEntry {
     /// A cancelled task is treated as unfinished.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_cancelled: bool,
+    /// Whether a limit or a lost worker has stopped the task, and not the program's own failure.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_stopped: bool,
     /// Whether the task has succeeded, and fails only because another task has returned different
     /// contents for one of its outputs.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -454,7 +505,17 @@ impl RecordWriter {
     pub fn create(state_dir: &Path, start: &RunStart) -> Result<RecordWriter, FileError> {
         let dir = state_dir.join(RECORDS_DIR);
         dirs::create_private(&dir).map_err(|source| FileError::new(&dir, source))?;
-        let existing_runs = run_numbers(state_dir);
+        // A retry creates thousands of records, and must not list the directory for each of them.
+        let mut last_created = LAST_CREATED.locked();
+        let is_recent = |(path, at): &(PathBuf, Instant)| {
+            start.first_run.is_some()
+                && path.parent() == Some(&dir)
+                && at.elapsed() < LISTING_LIFETIME
+        };
+        let recent = last_created.take().filter(is_recent);
+        let recent_number =
+            recent.as_ref().and_then(|(path, _)| path.file_name()?.to_str()?.parse().ok());
+        let existing_runs = recent_number.map_or_else(|| run_numbers(state_dir), |last| vec![last]);
         let mut number = existing_runs.last().map_or(1, |last| last + 1);
         let mut options = OpenOptions::new();
         options.append(true).create_new(true).mode(0o600);
@@ -466,6 +527,8 @@ impl RecordWriter {
                 Err(source) => return Err(FileError::new(&path, source)),
             }
         };
+        *last_created = Some((writer.path.clone(), recent.map_or_else(Instant::now, |(_, at)| at)));
+        drop(last_created);
         // Ignore errors. Without file locking, other commands merely see the run as finished.
         writer.file.lock().ok();
         let line = serde_json::to_string(start).map_err(io::Error::from);
@@ -658,6 +721,9 @@ fn remove_expired(state_dir: &Path, numbers: &[u64], newest: &File) {
 pub const RECORD_VERSION: u32 = 1;
 /// The directory of the records, below the state directory.
 pub(super) const RECORDS_DIR: &str = "records";
+/// The last record that this process has created, and when it last listed the records.
+static LAST_CREATED: Mutex<Option<(PathBuf, Instant)>> = Mutex::new(None);
+const LISTING_LIFETIME: Duration = Duration::from_secs(1);
 /// A reader waits up to 20 × 50 ms for the first line of an unlocked record, unless the file is
 /// older than `CREATION_AGE_MAX`. That age allows for the clock of a file server.
 const CREATION_CHECKS_MAX: u32 = 20;
@@ -667,98 +733,4 @@ const CREATION_AGE_MAX: Duration = Duration::from_secs(60);
 const RECORD_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
 #[cfg(test)]
-mod tests {
-    use std::io::Write as _;
-    use std::os::unix::fs::PermissionsExt as _;
-
-    use super::*;
-
-    #[test]
-    fn record_is_private_tolerates_a_truncated_line_and_expires() {
-        let state_dir = tempfile::tempdir().unwrap();
-        let create = || RecordWriter::create(state_dir.path(), &RunStart::default()).unwrap();
-        let mut first = create();
-        first.add(&[RunEntry::Exit(3)]).unwrap();
-        // Leave a truncated line in record 1, and make the record old enough to expire.
-        first.file.write_all(b"{\"task\":{\"num").unwrap();
-        let metadata = first.file.metadata().unwrap();
-        first.file.set_modified(metadata.modified().unwrap() - 2 * RECORD_LIFETIME).unwrap();
-
-        let mut record = RunRecord::open(state_dir.path(), 1).unwrap().unwrap();
-        assert!(record.is_running);
-        let mut entries = Vec::new();
-        record.read_entries(&mut |_, entry| entries.push(entry)).unwrap();
-        assert!(matches!(entries[..], [RunEntry::Exit(3)]));
-        assert_eq!(metadata.permissions().mode() & 0o077, 0);
-
-        create();
-        assert_eq!(run_numbers(state_dir.path()), [1, 2], "a running command keeps its record");
-        // Once record 1 is unlocked, creating record 3 removes it.
-        first.file.unlock().unwrap();
-        create().add(&[RunEntry::Exit(0)]).unwrap();
-        let has_succeeded =
-            |number| RunRecord::open(state_dir.path(), number).unwrap().unwrap().has_succeeded();
-        assert_eq!([2, 3].map(has_succeeded), [false, true]);
-        assert_eq!(run_numbers(state_dir.path()), [2, 3]);
-    }
-
-    #[test]
-    fn expired_record_takes_its_printed_output_along() {
-        let state_dir = tempfile::tempdir().unwrap();
-        let create = || RecordWriter::create(state_dir.path(), &RunStart::default()).unwrap();
-        let segment = state_dir.path().join("segment");
-        fs::write(&segment, "text").unwrap();
-        let mut streams = StreamPlace::default();
-        streams.path = Some("segment".to_owned());
-        let mut first = create();
-        let entry = TaskEntry { streams: Some(streams), ..TaskEntry::default() };
-        first.add(&[RunEntry::Task(entry)]).unwrap();
-        first.file.set_modified(std::time::UNIX_EPOCH).unwrap();
-        drop(first);
-
-        create();
-
-        assert!(!segment.exists());
-    }
-
-    #[test]
-    fn damage_is_an_error_but_an_interrupted_write_is_not() {
-        let state_dir = tempfile::tempdir().unwrap();
-        let writer = RecordWriter::create(state_dir.path(), &RunStart::default()).unwrap();
-        let path = writer.path.clone();
-        drop(writer);
-        let read = |text: &str| {
-            fs::write(&path, text).unwrap();
-            File::open(&path).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
-            let mut record = RunRecord::open(state_dir.path(), 1)?.unwrap();
-            record.read_entries(&mut |_, _| {})
-        };
-
-        for (text, reason) in [
-            ("", "first line"),
-            ("{\"vers", "first line"),
-            ("{\"version\":1}\n\ngarbage\n{\"exit\":0}\n", "line 3 is damaged"),
-        ] {
-            let error = read(text).unwrap_err();
-            assert!(error.path == path && error.to_string().contains(reason), "{error}");
-        }
-        read("{\"version\":1}\n{\"task\":{\"num\n{\"exi\0\0\n{\"later\":1}\n").unwrap();
-    }
-
-    #[test]
-    fn record_that_is_being_created_is_no_error() {
-        let state_dir = tempfile::tempdir().unwrap();
-        let state = state_dir.path();
-        std::thread::scope(|scope| {
-            let creator = scope.spawn(|| {
-                for _ in 0..300 {
-                    RecordWriter::create(state, &RunStart::default()).unwrap();
-                }
-            });
-            let mut next = 1;
-            while !creator.is_finished() {
-                next += u64::from(RunRecord::open(state, next).unwrap().is_some());
-            }
-        });
-    }
-}
+mod tests;

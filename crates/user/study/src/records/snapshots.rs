@@ -39,19 +39,10 @@ pub struct DirectoryChanges {
     pub changed: Listing,
 }
 
-/// The directory at the start of a run or a retry.
-#[derive(Debug, Default)]
-pub struct Snapshot {
-    pub files: Listing,
-    /// The changed files that a resume has already reported to the user.
-    pub reported: BTreeSet<String>,
-}
-
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum SnapshotLine {
     Start(Listing),
-    Reported(Vec<String>),
 }
 
 /// Records the directory of a run that is about to submit its tasks. `seen` has the files that
@@ -72,26 +63,15 @@ pub fn write_start(
     append(state_dir, part, SnapshotLine::Start(files))
 }
 
-/// Records that the changes to `paths` have been reported to the user.
-pub fn mark_reported(state_dir: &Path, part: RunPart, paths: Vec<String>) -> Result<(), FileError> {
-    append(state_dir, part, SnapshotLine::Reported(paths))
-}
-
 /// Reads the snapshot of a run. There is none if the tasks got only named files.
-pub fn read_start(state_dir: &Path, part: RunPart) -> Result<Option<Snapshot>, FileError> {
+pub fn read_start(state_dir: &Path, part: RunPart) -> Result<Option<Listing>, FileError> {
     let mut snapshot = None;
-    lines::read(&path_of(state_dir, part.run), 0, lines::OnDamage::Skip, &mut |_,
-                                                                               (
-        read_at,
-        line,
-    ): (
-        Option<FileTime>,
-        SnapshotLine,
-    )| match line {
-        _ if read_at != part.read_at => {}
-        SnapshotLine::Start(files) => snapshot = Some(Snapshot { files, ..Snapshot::default() }),
-        SnapshotLine::Reported(paths) => snapshot.get_or_insert_default().reported.extend(paths),
-    })?;
+    let mut add = |_, (read_at, SnapshotLine::Start(files)): (Option<FileTime>, SnapshotLine)| {
+        if read_at == part.read_at {
+            snapshot = Some(files);
+        }
+    };
+    lines::read(&path_of(state_dir, part.run), 0, lines::OnDamage::Skip, &mut add)?;
     Ok(snapshot)
 }
 

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::TaskId;
 use muster_proto::task_set::TaskSet;
-use muster_proto::wire::KnownState;
 
-use super::{Replacement, Row, Study};
+use super::{Row, Standing, Study};
 
 /// The standing of each recorded task in some studies. A task that appears nowhere is the current
 /// try of its row, or has no record.
@@ -16,12 +15,8 @@ pub struct Standings {
     successors: BTreeMap<TaskId, Successor>,
     /// The tasks that have a successor.
     pub superseded: TaskSet,
-    /// The tasks of dismissed rows.
+    /// The tasks of dismissed rows, and of rows that their steps no longer have.
     pub dismissed: TaskSet,
-    /// The unsuccessful tasks that a later row may have corrected.
-    pub doubtful: TaskSet,
-    /// The cancelled tasks that are current, by run number.
-    pub cancelled: BTreeMap<u64, TaskSet>,
     /// The runs that have been read.
     pub runs: BTreeSet<u64>,
 }
@@ -31,8 +26,6 @@ pub struct Standings {
 pub struct Successor {
     /// `None` if the try did not run at this master.
     pub task: Option<TaskId>,
-    pub state: KnownState,
-    pub is_pending: bool,
     /// Whether the try belongs to a row that has replaced the task's row.
     pub is_other_row: bool,
 }
@@ -46,27 +39,16 @@ impl Standings {
     fn add_row(&mut self, study: &Study, row: &Row) {
         let latest = study.latest_of(row);
         let current = latest.current();
-        let successor = if latest.is_replaced() {
-            // The outputs came from a successful task of another directory.
-            Successor { task: None, state: KnownState::Done, is_pending: false, is_other_row: true }
-        } else {
-            Successor {
-                task: latest.task_to_retry().or(current.task),
-                state: current.state,
-                is_pending: current.is_pending,
-                is_other_row: row.is_replaced(),
-            }
+        let successor = Successor {
+            task: latest.task_to_retry().or(current.task),
+            is_other_row: latest.identity != row.identity,
         };
-        for (task, one) in row.tries.iter().filter_map(|one| Some((one.task?, one))) {
+        for task in row.tries.iter().filter_map(|one| one.task) {
             if Some(task) != successor.task {
                 self.superseded.insert(task);
                 self.successors.insert(task, successor);
-            } else if row.is_dismissed() {
+            } else if row.is_dismissed() || row.standing == Standing::Gone {
                 self.dismissed.insert(task);
-            } else if row.replacement == Replacement::Doubtful {
-                self.doubtful.insert(task);
-            } else if one.state == KnownState::Cancelled {
-                self.cancelled.entry(study.run_of(one).number).or_default().insert(task);
             }
         }
     }

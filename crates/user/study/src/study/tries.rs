@@ -41,18 +41,30 @@ pub struct Try {
     pub may_have_started: bool,
     pub is_on_done: bool,
     pub settlement: Option<Settlement>,
-    pub(super) order: Order,
+    pub order: Order,
 }
 
 /// When a try was submitted. Run numbers and task ids decide where they can, because the clocks of
 /// different file systems may disagree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Order {
+pub struct Order {
     /// The number of the newest run at that time.
     pub newest_run: u64,
     /// `None` for the first submit of a run.
     retried_at: Option<FileTime>,
     task: TaskId,
+}
+
+impl Order {
+    /// Returns the time just before the run `number` submitted its tasks.
+    pub(super) fn of_run(number: u64) -> Order {
+        Order { newest_run: number, ..Order::default() }
+    }
+
+    /// Returns the task's id at whichever master has run it.
+    pub(super) fn recorded_task(self) -> Option<TaskId> {
+        Some(self.task).filter(|task| task.0 > 0)
+    }
 }
 
 impl Try {

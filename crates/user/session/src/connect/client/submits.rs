@@ -38,9 +38,6 @@ pub struct NewTasks {
     /// If set, the submit starts afresh, and the master stores these opaque bytes with it. See
     /// [`Submit::begins`].
     pub begins: Option<Vec<u8>>,
-    /// Failed tasks that get the inputs of `bodies` for their retry. If there are any, no tasks are
-    /// added. See [`Submit::amends`].
-    pub amends: Vec<TaskId>,
     /// Whether the tasks are on hold from the start.
     pub is_held: bool,
 }
@@ -252,7 +249,6 @@ fn split_into_frames(
     let first = tasks.begins.map(|note| Submit { begins: Some(note), ..new_frame() });
     let mut frames = Vec::from_iter(first);
     let mut rows = tasks.rows.into_iter();
-    let mut amends = tasks.amends.into_iter();
     for task in tasks.bodies {
         let task_bytes = task.weight();
         check_weighed(template, &task, template_bytes + task_bytes)?;
@@ -266,7 +262,6 @@ fn split_into_frames(
         }
         let last = frames.len() - 1;
         frames[last].tasks.push(task);
-        frames[last].amends.extend(amends.next());
         if let Some((row, digest)) = rows.next() {
             add_row(&mut frames[last].rows, row, digest);
         }
@@ -286,7 +281,7 @@ fn add_row(rows: &mut Vec<Rows>, row: u64, digest: u64) {
     }
 }
 
-/// Upper bound on the bytes that a task's `rows` and `amends` entries add to a frame.
+/// Upper bound on the bytes that a task's entry in `rows` adds to a frame.
 const ROWS_BYTES: usize = 32;
 
 /// Returns the Muster task that this process belongs to, if any, from the environment.

@@ -1,0 +1,132 @@
+//! Connects a command with the declared outputs of the steps that it waits for.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::TaskId;
+use muster_proto::text::shell::quote_line;
+use muster_store::glob::PathPattern;
+use muster_study::dependency::{StepWait, TaskDependency};
+use muster_study::paths::{normalize, with_directories};
+
+use super::{Ensemble, EnsembleSpec};
+use crate::arguments::{CommandWord, Row};
+use crate::command_files::parts_of;
+use crate::task_options::values::parse_name;
+
+impl EnsembleSpec {
+    /// Replaces each `{@NAME}` in the command with `outputs_of(NAME)`, and returns the names.
+    ///
+    /// # Errors
+    /// Returns the error of `outputs_of`.
+    pub fn insert_step_outputs<E>(
+        &mut self,
+        mut outputs_of: impl FnMut(&str) -> Result<Vec<String>, E>,
+    ) -> Result<Vec<String>, E> {
+        let mut names = Vec::new();
+        let is_line = self.command.get(1).is_none_or(|word| word.starts_with(":::"));
+        for (index, word) in std::mem::take(&mut self.command).into_iter().enumerate() {
+            let mut text = String::new();
+            let mut rest = word.as_str();
+            let mut words = None;
+            while let Some((before, after)) = rest.split_once("{@") {
+                text += before;
+                let Some((name, after)) =
+                    after.split_once('}').filter(|(name, _)| parse_name(name).is_ok())
+                else {
+                    text += "{@";
+                    rest = after;
+                    continue;
+                };
+                let mut outputs = outputs_of(name)?;
+                // A name that begins with a dash would be taken for an option.
+                outputs
+                    .iter_mut()
+                    .filter(|path| path.starts_with('-'))
+                    .for_each(|path| path.insert_str(0, "./"));
+                names.push(name.to_owned());
+                rest = after;
+                if word.len() == name.len() + "{@}".len() && !(is_line && index == 0) {
+                    words = Some(outputs);
+                } else {
+                    text += &quote_line(&outputs);
+                }
+            }
+            self.command.extend(words.unwrap_or_else(|| vec![text + rest]));
+        }
+        Ok(names)
+    }
+}
+
+impl Ensemble {
+    /// Returns the dependencies for `--after-each`, given the `predecessors` with their outputs.
+    ///
+    /// A task waits for the predecessors whose outputs it names. If it names none, it waits for the
+    /// predecessor at its own position.
+    pub fn pair_with(&self, predecessors: &[(TaskId, Vec<String>)]) -> Vec<TaskDependency> {
+        let mut writers = BTreeMap::new();
+        for (task, outputs) in predecessors {
+            for path in outputs {
+                // `None` stands for a path that several predecessors share.
+                writers
+                    .entry(normalize(path))
+                    .and_modify(|writer| *writer = None)
+                    .or_insert(Some(*task));
+            }
+        }
+        let by_position = Vec::from_iter(predecessors.iter().map(|(task, _)| *task));
+        let mut awaited = Vec::new();
+        let mut has_match = false;
+        for position in (0..self.task_count()).take_while(|_| !writers.is_empty()) {
+            let row = self.sources.row(position).unwrap_or_else(Row::empty);
+            let mut tasks = self.find_writers(&row, &writers);
+            has_match |= !tasks.is_empty();
+            if tasks.is_empty() {
+                let Some(task) = by_position.get(position as usize) else { break };
+                tasks.push(*task);
+            }
+            awaited.push(tasks);
+        }
+        if !has_match {
+            return StepWait::Each.on(&by_position);
+        }
+        let list_count = awaited.iter().map(Vec::len).max().unwrap_or(1);
+        let list = |index| {
+            let tasks = awaited.iter().map(|tasks| *tasks.get(index).unwrap_or(&tasks[0]));
+            StepWait::Each.on(&Vec::from_iter(tasks))
+        };
+        (0..list_count).flat_map(list).collect()
+    }
+
+    /// Returns the tasks among `writers` whose outputs the command or the inputs of `row` name.
+    fn find_writers(&self, row: &Row, writers: &BTreeMap<String, Option<TaskId>>) -> Vec<TaskId> {
+        let inputs = self.inputs.iter().chain(&self.inputs_in_place);
+        let words = (self.command_pattern.row_words(row).into_iter())
+            .chain(row.values.iter().cloned().map(CommandWord::literal))
+            .chain(
+                inputs
+                    .filter(|input| input.has_placeholders())
+                    .filter_map(|input| input.as_word(row)),
+            );
+        let mut tasks = BTreeSet::new();
+        for word in words {
+            if let Some(wildcard) = &word.pattern {
+                let wildcard = wildcard.trim_start_matches("./");
+                let pattern = PathPattern::new(wildcard);
+                let prefix = wildcard.split(['*', '?', '[']).next().unwrap_or_default();
+                let candidates = writers
+                    .range(prefix.to_owned()..)
+                    .take_while(|(path, _)| path.starts_with(prefix));
+                tasks.extend(
+                    candidates
+                        .filter(|(path, _)| pattern.covers(path))
+                        .filter_map(|(_, task)| *task),
+                );
+            }
+            for path in [word.text.as_str()].into_iter().chain(parts_of(&word.text)).map(normalize)
+            {
+                tasks.extend(with_directories(&path).find_map(|path| *writers.get(path)?));
+            }
+        }
+        tasks.into_iter().collect()
+    }
+}
