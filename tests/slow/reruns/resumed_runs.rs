@@ -1,6 +1,5 @@
 //! Tests how a resumed `muster run` decides which tasks to repeat (guarantee U2 in
-//! `docs/reference/guarantees.md`). Randomized tests are in
-//! `crates/python/tests/slow/test_reruns_model.py`.
+//! `docs/reference/guarantees.md`). Randomized tests are in `step_model`.
 
 use std::fs;
 

@@ -1,5 +1,5 @@
 //! Tests that `run`, `submit`, `wait` and `retry` work together when a user corrects and repeats
-//! steps (guarantee U2). Randomized tests are in `crates/python/tests/slow/test_reruns_model.py`.
+//! steps (guarantee U2). Randomized tests are in `step_model`.
 //!
 //! The selector `last` means the tasks of the latest `muster submit`. The selector `here` means the
 //! tasks of the latest `submit` or `run --on` in the current directory.

@@ -34,6 +34,36 @@ fn a_retry_refuses_a_row_without_outputs_that_a_later_row_may_correct() {
 }
 
 #[test]
+fn a_plain_command_in_place_does_not_continue_the_checkpoint_of_another_stamp() {
+    let fixture = Fixture::new();
+    fixture.write("sim", "[ -s state ] || echo $1 $(cat in) > state; cat state > out");
+    for (word, input) in [("old", "1"), ("new", "1"), ("new", "2"), ("old", "1")] {
+        fixture.write("in", input);
+
+        run(
+            &fixture,
+            &format!("run --in-place --output out --checkpoint state sh sim {word} in"),
+            0,
+        );
+
+        assert_eq!(fixture.read("out"), format!("{word} {input}\n"));
+    }
+}
+
+#[test]
+fn a_file_from_an_interrupted_download_does_not_make_a_later_step_outdated() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    run(&fixture, "submit --step one --output a 'echo 1 > a'", 0);
+    run(&fixture, "submit --step two --output b 'cat {@one} > b'", 0);
+    run(&fixture, "logs --follow 2", 0);
+    // An interrupted wait has saved the file, but has not recorded the outcome.
+    fixture.write("a", "1\n");
+
+    assert!(run(&fixture, "retry .", 0).stderr.contains("0 rows to run"));
+}
+
+#[test]
 fn a_resume_that_keeps_a_success_replaces_a_cancelled_mistake() {
     let fixture = Fixture::new();
     let _daemons = start_project(&fixture);

@@ -64,11 +64,7 @@ pub fn run_test(test: &LongVersion) -> Result<ExitCode> {
 /// Runs 500 random operation sequences in each model-based client test. These tests cover resuming,
 /// waiting, retrying, task keys and studies.
 pub fn run_models() -> Result<ExitCode> {
-    let pytest_arguments = [
-        "crates/python/tests/slow/test_keys_model.py",
-        "crates/python/tests/slow/test_reruns_model.py",
-        "--sequences=500",
-    ];
+    let pytest_arguments = ["crates/python/tests/slow/test_keys_model.py", "--sequences=500"];
     run_optimised(|steps, runner| {
         let commands = run_long_version(steps, runner, &RESUME)?;
         Ok([commands, python::test_selection(steps, runner, &pytest_arguments)?].join("\n"))

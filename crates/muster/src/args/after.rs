@@ -103,27 +103,7 @@ impl AfterArgs {
         {
             return Err(BadSelector::NoMaster.into());
         }
-        let mut tasks_by_wait = BTreeMap::<StepWait, Vec<TaskId>>::new();
-        if !awaited.is_empty() {
-            let directory = &plan.start.directory;
-            let study = if is_local {
-                Study::from_records(directory, Detail::States)?
-            } else {
-                master.with_client(async |client| read_study_of(client, directory).await)?
-            };
-            for (name, wait) in &awaited {
-                if plan.start.step.as_ref() == Some(name) {
-                    return Err(BadSelector::OwnStep { name: name.clone() }.into());
-                }
-                tasks_by_wait.entry(*wait).or_default().extend(tasks_of_step(&study, name, *wait)?);
-                let step =
-                    study.step_named(name).map(|step| &study.runs[study.steps[step].run].start);
-                let commands = step
-                    .iter()
-                    .flat_map(|step| step.earlier_steps.commands.iter().chain([&step.command]));
-                plan.start.earlier_steps.commands.extend(commands);
-            }
-        }
+        let mut tasks_by_wait = tasks_of_steps(plan, &awaited, master)?;
         plan.start.awaited_steps = awaited;
         if is_local {
             return Ok(());
@@ -182,6 +162,36 @@ impl AfterArgs {
         let predecessors = plan.ensemble.predecessors();
         master.with_client(async |client| warn_of_failed_predecessors(client, &predecessors).await)
     }
+}
+
+/// Returns the tasks of the `awaited` steps, and notes these steps as earlier ones of `plan`.
+fn tasks_of_steps(
+    plan: &mut RunPlan,
+    awaited: &[(String, StepWait)],
+    master: &MasterAddressArgs,
+) -> Result<BTreeMap<StepWait, Vec<TaskId>>, CommandError> {
+    let mut tasks_by_wait = BTreeMap::<StepWait, Vec<TaskId>>::new();
+    if awaited.is_empty() {
+        return Ok(tasks_by_wait);
+    }
+    let directory = &plan.start.directory;
+    let study = if plan.start.master.is_empty() {
+        Study::from_records(directory, Detail::States)?
+    } else {
+        master.with_client(async |client| read_study_of(client, directory).await)?
+    };
+    for (name, wait) in awaited {
+        if plan.start.step.as_ref() == Some(name) {
+            return Err(BadSelector::OwnStep { name: name.clone() }.into());
+        }
+        tasks_by_wait.entry(*wait).or_default().extend(tasks_of_step(&study, name, *wait)?);
+        if let Some(step) = study.step_named(name) {
+            let start = &study.runs[study.steps[step].run].start;
+            let commands = start.earlier_steps.commands.iter().chain([&start.command]);
+            plan.start.earlier_steps.commands.extend(commands);
+        }
+    }
+    Ok(tasks_by_wait)
 }
 
 /// Returns each of `tasks` with the paths of the outputs that it declares.

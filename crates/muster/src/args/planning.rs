@@ -93,6 +93,8 @@ impl PlanningArgs {
                 );
             }
             print_warnings(notes.commit(self.dry_run)?);
+        } else {
+            plan = plan.without_other_checkpoints()?;
         }
         plan.ensemble_mut().find_saved_files()?;
         if !plan.ensemble.dependencies().is_empty() {

@@ -27,8 +27,6 @@ def test_a_resume_returns_kept_results_and_runs_the_new_and_changed_tasks(on):
     shell("echo 1 > a; echo 2 > b; echo 3 > c")
     first = sweep(["a", "b"], False)
     Path("b").write_text("4\n")
-    with pytest.warns(UserWarning, match="resume=True"):
-        assert have_run(sweep(["a", "b"], "failed")) == [False, False]
     with warnings.catch_warnings():
         warnings.simplefilter("error")
         second = sweep(["c", "a", "b"], True)
@@ -81,9 +79,11 @@ def test_the_results_of_a_dead_kernel_reach_their_places_without_running_again(l
 
 
 @pytest.mark.parametrize(
-    ("on", "retry"), [(None, "retry --run last"), ("lab", "retry --run last"), ("lab", "retry && muster wait all")], indirect=["on"]
+    ("on", "retry", "success"),
+    [(None, "retry --run last", "old"), ("lab", "retry --run last", "old"), ("lab", "retry && muster wait all", "new")],
+    indirect=["on"],
 )
-def test_a_retry_reads_the_corrected_script(on, retry):
+def test_a_retry_reads_the_corrected_script(on, retry, success):
     Path("job.sh").write_text("echo old > out; [ $1 = 1 ]")
     muster.map("sh job.sh {x}", x=[1, 2], output="out", output_dir="x{x}", on=on)
     assert "muster.map" in shell("muster runs").stdout
@@ -92,7 +92,7 @@ def test_a_retry_reads_the_corrected_script(on, retry):
 
     shell(f"muster {retry}")
 
-    assert shell("cat x1/out x2/out").stdout == "old\nnew\n"
+    assert shell("cat x1/out x2/out").stdout == f"{success}\nnew\n"
 
 
 def test_a_map_that_needs_its_script_is_not_replayed(federation):

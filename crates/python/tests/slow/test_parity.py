@@ -72,6 +72,7 @@ NOTICES = [
     r"^\d+/\d+ tasks ",
     r"^\d+ ok, \d+ failed",
     r"^all tasks are done$",
+    r"^\d+ rows? to run",
     r"^`muster retry \.` runs the unsuccessful tasks again",
     r"^run \d+, in ",
     r"^retrying tasks? ",

@@ -42,14 +42,14 @@ def test_a_retry_of_a_run_repeats_only_its_failures_with_the_new_options(lab, fr
     assert "muster retry" not in shell("muster status").stdout
 
 
-def test_a_retry_refuses_a_run_whose_argument_file_has_changed():
-    shell("echo a > list; muster run 'false {}' :::: list", status=1)
-    assert "MU0311" in shell("echo b > list; muster retry --run last", status=1).stderr
+def test_a_retry_reads_the_argument_file_again():
+    shell("echo a > list; muster run 'test {} = b && echo {}' :::: list", status=1)
+    assert shell("echo b > list; muster retry --run last").stdout == "b\n"
 
 
 def test_a_skipped_failure_runs_with_the_command_that_retry_names(lab):
     shell("muster submit --wait --in-place 'ehco 1 > result'; muster run --in-place 'echo 1 > result'")
-    skipped = shell("muster retry")
+    skipped = shell("muster retry", status=1)
     assert skipped.stdout == "" and "muster retry 1" in skipped.stderr
     assert os.getcwd() in shell("muster retry 1").stderr
 
@@ -85,7 +85,7 @@ def test_a_merge_script_is_not_called_done_after_a_sample_was_added():
 def test_a_corrected_command_for_the_whole_directory_is_quiet_and_its_typo_is_not_retried(lab):
     shell(f"{WHOLE} --wait 'ehco {{}} > {{}}.o' ::: a", status=1)
     assert "warning" not in shell(f"{WHOLE} --wait 'echo {{}} > {{}}.o' ::: a").stderr
-    assert shell("muster retry").stdout == ""
+    assert shell("muster retry", status=1).stdout == ""
 
 
 def test_a_merge_reads_the_success_and_not_the_output_of_a_cancelled_rerun(lab, tmp_path):

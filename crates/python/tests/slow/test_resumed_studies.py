@@ -1,4 +1,4 @@
-"""U2: resumes after particular mishaps. `test_reruns_model.py` has the random sequences."""
+"""U2: resumes after particular mishaps."""
 
 import os
 import re
@@ -10,6 +10,7 @@ import pytest
 from conftest import python, shell, until
 
 MUSTER = os.environ.get("MUSTER_BIN", "muster")
+NOTHING_TO_DO = r" 0 rows to run, \d kept\n all tasks are done\n"
 FRONT_ENDS = ["run", "run --on lab", "submit --wait"]
 
 
@@ -86,14 +87,14 @@ def test_a_resume_adopts_tasks_whose_numbers_a_killed_submit_has_not_recorded(pr
 
 @pytest.mark.parametrize("front_end", FRONT_ENDS)
 @pytest.mark.parametrize("mishap", ["rm result-a", "muster run --in-place 'sleep 0.1; sh sim a'"])
-def test_a_resume_names_an_undeclared_result_that_is_lost(project, front_end, mishap):
+def test_a_resume_refuses_a_step_whose_undeclared_result_is_lost(project, front_end, mishap):
     Path("sim").write_text("echo $$ > result-$1")
     line = f"muster {front_end} --resume-changed --in-place sh sim ::: a b"
     assert "all tasks are done" in shell(f"{line}; {line}").stderr
 
-    said = shell(f"{mishap}; {line}").stderr
+    said = shell(f"{mishap}; {line}", status=1).stderr
 
-    assert "result-a: changed or deleted since" in said and "all tasks are done" not in said
+    assert "its step wrote result-a" in said and "all tasks are done" not in said
 
 
 CASES = "--resume-changed --in-place 'cd {} && ../solve > out' ::: c?"
@@ -118,7 +119,7 @@ def test_one_resume_repairs_cases_that_enter_their_directories(cases, mishap, re
     shell(f"muster submit {CASES}; {mishap}; muster run {CASES}")
 
     assert shell("cat c?/out").stdout.split() == results.split()
-    assert shell(f"muster run {CASES}").stderr == " all tasks are done\n"
+    assert re.fullmatch(NOTHING_TO_DO, shell(f"muster run {CASES}").stderr)
 
 
 def test_a_resume_names_a_file_that_was_edited_before_a_retry(cases):
@@ -134,7 +135,7 @@ def test_an_input_that_was_corrected_for_a_retry_gives_no_warning(cases):
 
     shell("sleep 0.1; echo 2 > c2/in; muster retry; muster wait here")
 
-    assert shell(f"muster run {CASES}").stderr == " all tasks are done\n"
+    assert re.fullmatch(NOTHING_TO_DO, shell(f"muster run {CASES}").stderr)
 
 
 def test_retry_leaves_out_a_task_that_a_resume_is_repeating(cases):

@@ -152,16 +152,14 @@ impl Decision<'_> {
             debug_assert!(row.predecessors.required.iter().all(|other| *other < step.rows.start));
             let own = self.outlook(&row.predecessors);
             let action = self.decide_row(index, common.has_run || own.has_run);
-            self.actions[index] = match action {
-                Action::Run(_) if common.has_unsuccessful || own.has_unsuccessful => {
-                    Action::Refuse("a predecessor has not succeeded, and does not run again".into())
-                }
-                Action::Run(_)
-                    if step.needs_download && (common.has_pending || own.has_pending) =>
-                {
-                    Action::Refuse(NEEDS_DOWNLOAD.into())
-                }
-                other => other,
+            self.actions[index] = if !matches!(action, Action::Run(_)) {
+                action
+            } else if common.has_unsuccessful || own.has_unsuccessful {
+                Action::Refuse("a predecessor has not succeeded, and does not run again".into())
+            } else if step.needs_download && (common.has_pending || own.has_pending) {
+                Action::Refuse(NEEDS_DOWNLOAD.into())
+            } else {
+                action
             };
         }
     }

@@ -89,6 +89,7 @@ impl RunRequest {
                 drop(self.ensemble.find_site_inputs(finder));
             }
             let plan = self.into_plan(master)?;
+            let plan = if is_resumed { plan } else { plan.without_other_checkpoints()? };
             let resume = is_resumed.then(|| Resume::read(&plan.start.directory, Policy::default()));
             Ok::<_, CommandError>((resume.transpose()?, plan))
         };

@@ -75,7 +75,8 @@ struct FileHistory {
     writes: Writes,
     /// The paths that Muster itself has written, such as job logs.
     own_files: HashSet<String>,
-    /// The last row that declares each file, by the file's digest.
+    /// The last row that declares each file, by the file's digest. A row in a sandbox is listed only
+    /// until its outcome is recorded.
     owners: HashMap<u64, usize>,
     /// The runs during which each file has changed, each with the file's stamp afterwards.
     changes: HashMap<String, Vec<(usize, u64)>>,
@@ -413,10 +414,12 @@ impl FileHistory {
         }
         for (index, row) in study.rows.iter().enumerate() {
             let Some(last) = row.last_planned() else { continue };
-            if !study.run_of(last).start.is_in_place {
+            let is_in_place = study.run_of(last).start.is_in_place;
+            let is_unrecorded = last.end.is_none() && !last.is_withdrawn;
+            if !is_in_place && !is_unrecorded {
                 continue;
             }
-            if last.end.is_none() && !last.is_withdrawn {
+            if is_in_place && is_unrecorded {
                 history.unrecorded_runs.insert(last.run);
             }
             for file in study.owned_files(row) {

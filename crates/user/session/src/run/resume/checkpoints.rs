@@ -7,18 +7,20 @@ use std::path::PathBuf;
 
 use muster_plan::input_pattern::matching_paths;
 use muster_proto::RelPath;
+use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text::local_path;
 use muster_proto::task::{OutputLocation, WHOLE_DIRECTORY};
 use muster_store::glob::{PathPattern, is_pattern};
-use muster_study::decision::{Reason, RowState};
+use muster_study::decision::{Policy, Reason, RowState};
 use muster_study::digest::short_digest;
 use muster_study::file_time::FileTime;
 use muster_study::fingerprint::{self, MISSING, Touch, UNCOMPARED};
 use muster_study::records::recorded_run::EntryReader;
 use muster_study::study::{Row, Try};
 
-use super::{PlannedStep, Resume};
+use super::{FileHistory, PlannedStep, Resume, facts};
 use crate::FileError;
+use crate::run::RunPlan;
 use crate::run::adoption::AdoptedTask;
 
 /// The checkpoints and outputs that belong to earlier stamps: their names or patterns, and the time
@@ -55,6 +57,31 @@ impl OutdatedFiles {
             }
         }
         Ok(has_moved.then_some(dir))
+    }
+}
+
+impl RunPlan {
+    /// Has the checkpoints of other stamps moved aside, for a command that is no resume. An in-place
+    /// task would otherwise continue from them.
+    ///
+    /// # Errors
+    /// Fails if a record cannot be read, or another command is working on the same rows.
+    pub fn without_other_checkpoints(self) -> Result<RunPlan, CommandError> {
+        if !self.start.is_in_place || !self.ensemble.has_checkpoints() {
+            return Ok(self);
+        }
+        let mut resume = Resume::read(&self.start.directory, Policy::default())?;
+        let mut step = resume.match_rows(self, None)?;
+        step.plan.start.is_resume = false;
+        resume.history = FileHistory::read(&resume.study)?.into();
+        for (position, facts) in (0..).zip(facts::gather(&resume, &step)?.rows) {
+            if facts.state == RowState::New || facts.change.is_some() {
+                let row = resume.study.row(step.identities[position as usize]);
+                let files = resume.outdated_files(&step, position, row);
+                step.plan.adoption.outdated_files.0.extend(files);
+            }
+        }
+        Ok(step.plan)
     }
 }
 

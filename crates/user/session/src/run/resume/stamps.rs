@@ -320,11 +320,11 @@ impl<'a> Stamps<'a> {
             }
             return is_input;
         }
-        !is_in_place || !self.may_be_unrecorded(earlier_start, difference)
+        !self.may_be_unrecorded(earlier_start, difference)
     }
 
-    /// Returns whether an in-place task of this pipeline may have written a file, although its
-    /// outcome is not recorded yet.
+    /// Returns whether a task of this pipeline may have written a file, although its outcome is not
+    /// recorded yet. The task has run in place, or its download was interrupted.
     fn may_be_unrecorded(&self, start: &RunStart, difference: &Difference) -> bool {
         let study = &self.resume.study;
         let history = self.resume.history();
@@ -334,7 +334,9 @@ impl<'a> Stamps<'a> {
         };
         let may_have_written = |run: usize| {
             let other = &study.runs[run].start;
-            (metadata.ctime(), metadata.ctime_nsec()) > other.file_time
+            // A sandbox does not get the pending files of an in-place task.
+            (difference.file.is_in_place || !other.is_in_place)
+                && (metadata.ctime(), metadata.ctime_nsec()) > other.file_time
                 && (other.command == start.command
                     || start.depends_on(other)
                     || other.depends_on(start))
