@@ -45,7 +45,7 @@
 //! - Submits (`last`, `--resume`, `-j`): `users/submit_table.rs`. See
 //!   `docs/decisions/0014-task-model.md`.
 //! - Task keys: `router/submits.rs`, `users/keys.rs` and `durable/key_table.rs`.
-//! - `muster retry`: `users/retry.rs` and `users/amend.rs`.
+//! - `muster retry`: `users/retry.rs` and `users/retry_options.rs`.
 //! - Whether a reported result is accepted: `attempts/verdict.rs`.
 //! - What is recorded when a task ends: `router/outcomes.rs` and `durable/event.rs`.
 //! - Lost and interrupted attempts: `attempts/losses.rs` and `attempts/checkpoints.rs`.

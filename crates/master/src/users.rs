@@ -8,10 +8,9 @@
 //! - `accept_submit` checks and records new tasks, with the help of `keys` and `submit_table`.
 //! - `delivery` sends each task's outcome to a watcher. Until a watcher asks for the outcome,
 //!   `packed_streams` keeps the task's stdout and stderr on disk.
-//! - `amend` replaces a failed task's input files, and `retry` queues the task under a new number.
+//! - `retry_options` changes a failed task's options, and `retry` queues the task under a new number.
 
 pub(crate) mod accept_submit;
-pub(crate) mod amend;
 pub(crate) mod cancellation;
 pub(crate) mod delivery;
 pub(crate) mod drains;
@@ -22,6 +21,7 @@ pub(crate) mod ownership;
 pub(crate) mod packed_streams;
 pub(crate) mod project;
 pub(crate) mod retry;
+pub(crate) mod retry_options;
 mod spared_tasks;
 pub(crate) mod submit_table;
 pub(crate) mod update;

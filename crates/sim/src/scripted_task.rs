@@ -12,8 +12,8 @@ use muster_proto::task::{Argv, InvalidArgv};
 use muster_proto::{Digest, RelPath};
 
 pub use contents::{
-    BUCKET, CORRECTION, DIRECTORY, Invocation, PACK, SITE_DATA, STATE, WrittenFiles, may_vary,
-    path, site_data, storage_key,
+    BUCKET, DIRECTORY, Invocation, PACK, SITE_DATA, STATE, WrittenFiles, may_vary, path, site_data,
+    storage_key,
 };
 pub use runner::run_result;
 
@@ -58,8 +58,8 @@ pub enum OnSignal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Quirk {
     None,
-    /// The program fails without the input [`CORRECTION`].
-    NeedsCorrection,
+    /// The program fails immediately, in every attempt.
+    AlwaysFails,
     /// The program gets SIGILL on a CPU whose level is below [`NEWER_CPU_LEVEL`].
     NeedsLateProcessor,
     /// The program exits immediately with [`EXIT_NOT_FOUND`] on a host where it is not installed.
@@ -85,7 +85,7 @@ impl OnSignal {
 impl Quirk {
     /// All variants, in discriminant order.
     pub const ALL: [Quirk; 4] =
-        [Quirk::None, Quirk::NeedsCorrection, Quirk::NeedsLateProcessor, Quirk::NeedsProgram];
+        [Quirk::None, Quirk::AlwaysFails, Quirk::NeedsLateProcessor, Quirk::NeedsProgram];
 }
 
 impl ScriptedTask {

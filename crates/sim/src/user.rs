@@ -14,7 +14,7 @@ use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task::{FileRef, InputFile, InputKind, TaskBody, Template};
 use muster_proto::wire::{
     Delivered, DescribeQueue, Drains, FindData, Frame, Outcomes, OutputSource, ReadOutput,
-    ReadOutputReply, Status, Submit, Watch,
+    ReadOutputReply, Status, Watch,
 };
 use muster_proto::{Digest, LinkId, Span, TaskId, Time};
 use muster_sched::SeqMap;
@@ -50,11 +50,8 @@ pub enum UserAction {
     SubmitGenerated(Arc<Template>, GeneratedTasks),
     /// Cancels every known task whose ID modulo `divisor` is `remainder`.
     Cancel { divisor: u64, remainder: u64 },
-    /// Picks some of the tasks that have failed so far, and expands into the next two actions:
-    /// `Amend` for some of the picked tasks, then `RunAgain` for all of them.
+    /// Picks some of the tasks that have failed so far, and expands into `RunAgain` for them.
     Retry,
-    /// Replaces the inputs of these failed tasks.
-    Amend(Arc<Template>, Vec<(TaskId, TaskBody)>),
     /// Runs these failed tasks again.
     RunAgain(Vec<TaskId>),
     /// Requests a file from a site's data directories, retrying until the site has it ready.
@@ -132,9 +129,6 @@ pub struct User {
     submits: Vec<(TaskId, TaskId)>,
     /// The running total of tasks. For example, submits of 3 and 5 tasks give `[3, 8]`.
     task_counts: Vec<u64>,
-    /// The accepted submits, by first task, from which a `Retry` action builds corrected tasks.
-    /// Kept only if the script contains a `Retry`.
-    retriable: BTreeMap<TaskId, Submit>,
     /// The new IDs that the master gave to retried tasks.
     retries: BTreeSet<TaskId>,
     /// Failed tasks that were not run again.
@@ -184,7 +178,6 @@ impl User {
             pending_request: None,
             submits: Vec::new(),
             task_counts: Vec::new(),
-            retriable: BTreeMap::new(),
             failed: BTreeSet::new(),
             retries: BTreeSet::new(),
             watches_all: false,

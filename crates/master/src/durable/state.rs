@@ -620,7 +620,7 @@ impl DurableState {
             self.delivered += 1;
             if let OutcomeKind::Ran { ran, .. } = &outcome.kind
                 && !ran.outputs.is_empty()
-                && (ran.result.is_ok() || self.has_returned_input(task, ran))
+                && ran.result.is_ok()
             {
                 self.cache_outputs(task, &ran.outputs);
             }

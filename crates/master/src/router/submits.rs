@@ -15,10 +15,10 @@ use muster_proto::{LinkId, TaskId, Time};
 use crate::users::accept_submit::{
     Sender, accept_tasks, answer_known_session, check_submit, number_group,
 };
-use crate::users::amend::{amend_tasks, change_options};
 use crate::users::keys::reclaim_keys;
 use crate::users::ownership::check_read_access;
 use crate::users::retry::{Retries, number_retries, record_retried};
+use crate::users::retry_options::change_options;
 use crate::users::update::update_resubmitted;
 use crate::{Effect, Master, MasterEvent, SubmitPart, Submitted};
 
@@ -71,14 +71,7 @@ impl Master {
         let template = submit.template;
         let tasks = submit.tasks;
         let mut groups = submit.groups;
-        // An amendment adds no tasks. It replaces the files of failed tasks before their retry.
-        if !submit.amends.is_empty() {
-            let journal = &mut self.journal;
-            let variants = &mut self.attempts.queues.variants;
-            let person = sender.person.as_deref();
-            let tasks = submit.amends.into_iter().zip(tasks);
-            amend_tasks(journal, variants, person, &template, tasks, out);
-        } else if groups.is_empty() {
+        if groups.is_empty() {
             groups.push(TaskGroup { template, tasks, keys: Vec::new() });
         }
         let mut count = 0;

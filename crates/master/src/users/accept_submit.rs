@@ -62,9 +62,7 @@ pub(crate) fn check_submit(
     submit: &Submit,
     open_max: QueueSize,
 ) -> Result<(), SubmitRefusal> {
-    // A submit that amends existing tasks adds no new ones.
-    let groups = submit.templates().filter(|_| submit.amends.is_empty());
-    let tasks = Vec::from_iter(groups.flat_map(|(_, tasks)| tasks));
+    let tasks = Vec::from_iter(submit.templates().flat_map(|(_, tasks)| tasks));
     let numbering = &state.numbering;
     let exists = |&Dependency { first, last, .. }| {
         first <= last && numbering.is_issued(first) && numbering.is_issued(last)

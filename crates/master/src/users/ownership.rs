@@ -139,7 +139,7 @@ impl Person {
     }
 }
 
-/// Checks that a person may read the output files that new or amended tasks take as inputs.
+/// Checks that a person may read the output files that new tasks take as inputs.
 pub(crate) fn check_read_access(
     state: &DurableState,
     person: Option<&Person>,
@@ -149,18 +149,7 @@ pub(crate) fn check_read_access(
         return Ok(());
     };
     let tasks = submit.templates().flat_map(|(_, tasks)| tasks);
-    // An amendment replaces the inputs of a failed task. The master ignores an amendment to another
-    // person's task, so it needs no check. It is not refused, because an honest client can send
-    // one: a master that was restored from a backup may no longer know the client's task.
-    let has_effect = |index: usize| {
-        submit
-            .amends
-            .get(index)
-            .is_none_or(|task| state.submitters.of(*task) == person.name.as_deref())
-    };
-    let tasks =
-        tasks.enumerate().filter(|(index, _)| !submit.groups.is_empty() || has_effect(*index));
-    for dependency in tasks.flat_map(|(_, task)| &task.dependencies) {
+    for dependency in tasks.flat_map(|task| &task.dependencies) {
         let reads_output = match dependency.kind {
             DependencyKind::Output(_)
             | DependencyKind::RenamedOutput { .. }

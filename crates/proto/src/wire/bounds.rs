@@ -236,8 +236,7 @@ impl Bounded for Submit {
                 && group.keys.len() == if has_keys { group.tasks.len() } else { 0 }
         };
         let mut tasks = self.templates().flat_map(|(_, tasks)| tasks);
-        // `rows` and `amends` (the failed tasks that get new inputs) are optional, but must cover
-        // every task if present.
+        // `rows` is optional, but must cover every task if present.
         //
         // A frame lists its tasks either in `tasks` or in `groups`, and cannot combine `groups`
         // with `begins` (a note that the client sends when it begins a submit).
@@ -245,7 +244,6 @@ impl Bounded for Submit {
         // Only the master may set a task's `progress`.
         (self.rows.is_empty() || rows == self.tasks.len() as u64)
             && self.rows.iter().all(is_valid_row_range)
-            && (self.amends.is_empty() || self.amends.len() == self.tasks.len())
             && self.begins.iter().all(|note| note.len() <= SUBMIT_NOTE_BYTES_MAX)
             && (self.groups.is_empty() || self.tasks.is_empty() && self.begins.is_none())
             && self.groups.iter().all(is_valid_group)

@@ -507,9 +507,6 @@ pub struct Submit {
     /// The tasks' rows in the submit's parameter table. If empty, numbering continues after the
     /// last row.
     pub rows: Vec<Rows>,
-    /// Failed tasks that get new inputs for their retry: `amends[i]` gets the inputs of `tasks[i]`.
-    /// If this list is not empty, the frame adds no tasks.
-    pub amends: Vec<TaskId>,
     /// Used instead of `tasks` if the tasks have several templates or idempotency keys.
     ///
     /// If the master crashes partway through a submit without keys, its reply to the resent frame

@@ -1,5 +1,4 @@
-//! Sample frames for the golden-file tests. They cover checkpoints, inputs from predecessors, and
-//! amendments, which replace a failed task's inputs before its retry.
+//! Sample frames for the golden-file tests. They cover checkpoints and inputs from predecessors.
 
 use std::sync::Arc;
 
@@ -20,8 +19,7 @@ use crate::samples::{body, path, run_result};
 const MASTER: MasterId = MasterId(9);
 const ATTEMPT_NO: AttemptNo = AttemptNo { epoch: Epoch(2), n: 300 };
 
-/// Returns frames that together use every field for checkpoints, predecessors' outputs and amended
-/// retries.
+/// Returns frames that together use every field for checkpoints and predecessors' outputs.
 pub fn samples() -> Vec<Frame> {
     let shape = Resources::cores(16);
     let featured = vec![FeaturedWorker {
@@ -54,7 +52,7 @@ pub fn samples() -> Vec<Frame> {
     vec![
         offer.into(),
         inventory.into(),
-        amendment().into(),
+        dependent_submit().into(),
         assignment().into(),
         reports().into(),
         outcomes().into(),
@@ -92,12 +90,11 @@ fn checkpoint() -> Checkpoint {
     }
 }
 
-fn amendment() -> Submit {
+fn dependent_submit() -> Submit {
     let renamed_output = dependency(DependencyKind::of_output(path("r"), path("r1")));
     Submit {
         template: template(),
         tasks: vec![TaskBody { dependencies: [renamed_output].into(), ..body() }],
-        amends: vec![TaskId(300)],
         ..Submit::default()
     }
 }

@@ -175,7 +175,6 @@ impl RunMetrics {
             }
             UserAction::Cancel { .. }
             | UserAction::Retry
-            | UserAction::Amend(..)
             | UserAction::RunAgain(_)
             | UserAction::FindData(_)
             | UserAction::Drain(_)

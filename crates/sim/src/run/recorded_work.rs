@@ -114,7 +114,6 @@ mod tests {
             UserAction::Submit(_, bodies) => bodies.len(),
             UserAction::SubmitGenerated(..)
             | UserAction::Retry
-            | UserAction::Amend(..)
             | UserAction::RunAgain(_)
             | UserAction::FindData(_)
             | UserAction::Drain(_)

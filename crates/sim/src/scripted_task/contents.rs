@@ -22,8 +22,6 @@ pub const STATE: &str = "state";
 pub const DIRECTORY: &str = "dir";
 /// An output that is a directory of so many files that they are returned in an archive.
 pub const PACK: &str = "many";
-/// The input that a user adds to fix a failed task before retrying it.
-pub const CORRECTION: &str = "correction";
 /// The input that a site reads from its data directories.
 pub const SITE_DATA: &str = "data";
 

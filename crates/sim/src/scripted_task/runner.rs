@@ -13,8 +13,7 @@ use muster_proto::rng::{Rng, mix};
 use muster_proto::task::{Checkpoint, EXIT_CODE_RESTART};
 
 use super::{
-    CORRECTION, EXIT_NOT_FOUND, Invocation, NEWER_CPU_LEVEL, OnSignal, Quirk, ScriptedTask,
-    WrittenFiles,
+    EXIT_NOT_FOUND, Invocation, NEWER_CPU_LEVEL, OnSignal, Quirk, ScriptedTask, WrittenFiles,
 };
 use crate::actor::SimulatedRun;
 
@@ -123,9 +122,7 @@ fn unsignalled_exit(
             limit: memory_limit,
         });
     }
-    if task.quirk == Quirk::NeedsCorrection
-        && run.inputs.iter().all(|input| input.name.as_str() != CORRECTION)
-    {
+    if task.quirk == Quirk::AlwaysFails {
         return fail_early(Failure::Exit(2));
     }
     if rng.permille(task.stall_permille) {

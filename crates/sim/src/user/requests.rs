@@ -5,14 +5,13 @@ use std::sync::Arc;
 
 use muster_proto::numbering::Numbering;
 use muster_proto::outcome::Outcome;
-use muster_proto::task::{FileRef, InputFile, InputKind, TaskBody, Template};
+use muster_proto::task::{TaskBody, Template};
 use muster_proto::wire::{
     CancelTasks, CancelWaiting, FoundData, Frame, Retried, RetryTasks, StopTasks, Submit, Submitted,
 };
 use muster_proto::{Span, TaskId, Time};
 
 use super::{User, UserAction, UserOutputs};
-use crate::scripted_task::{CORRECTION, digest_from_seed, path};
 
 /// The delay before a rejected request is resent.
 const RESEND_DELAY: Span = Span::secs(1);
@@ -30,7 +29,7 @@ impl User {
     pub(super) fn perform(&mut self, action: UserAction, out: &mut UserOutputs) {
         match action {
             UserAction::SubmitGenerated(template, generated) => {
-                self.submit(template, generated.task_bodies(), Vec::new(), out)
+                self.submit(template, generated.task_bodies(), out)
             }
             UserAction::Submit(template, mut tasks) => {
                 // In the script, a dependency on task 3 means this user's third task.
@@ -39,7 +38,7 @@ impl User {
                         (self.nth_task(dependency.first.0), self.nth_task(dependency.last.0));
                 }
                 drop_dependencies(&mut tasks, &self.lost);
-                self.submit(template, tasks, Vec::new(), out);
+                self.submit(template, tasks, out);
             }
             UserAction::Cancel { divisor, remainder } => {
                 // Also target the IDs just after each submit. They may belong to other users, or to
@@ -58,12 +57,7 @@ impl User {
                     _ => self.send(StopTasks { ranges }, out),
                 }
             }
-            // `Retry` only picks failed tasks, and queues `Amend` and `RunAgain` actions for them.
             UserAction::Retry => self.plan_retry(),
-            UserAction::Amend(template, tasks) => {
-                let (amends, tasks) = tasks.into_iter().unzip();
-                self.submit(template, tasks, amends, out);
-            }
             UserAction::RunAgain(tasks) => {
                 self.watches_all = true;
                 self.watch_outcomes(out);
@@ -106,9 +100,6 @@ impl User {
             if self.expected_ranges.len() <= SEPARATE_RANGES_MAX + 1 {
                 self.watch_outcomes(out);
             }
-        }
-        if self.has_retries {
-            self.retriable.insert(first, submit);
         }
     }
 
@@ -165,35 +156,15 @@ impl User {
         }
     }
 
-    /// Queues a retry of some failed tasks. For variety, the choice depends on the task ID:
-    /// multiples of 3 are not retried, and even IDs get corrected inputs before their retry. The
-    /// master also retries the tasks that depend on a retried task.
+    /// Queues a retry of some failed tasks. For variety, multiples of 3 are not retried.
     fn plan_retry(&mut self) {
         let tasks: Vec<TaskId> =
             self.failed.iter().copied().filter(|task| task.0 % 3 > 0).collect();
         self.failed.retain(|task| task.0 % 3 == 0);
-        let mut actions = Vec::new();
-        for (first, submit) in &self.retriable {
-            let numbered = (first.0..).map(TaskId).zip(&submit.tasks);
-            let chosen = numbered.filter(|(task, _)| task.0 % 2 == 0 && tasks.contains(task));
-            let amended: Vec<_> = chosen.map(|(task, body)| (task, corrected_body(body))).collect();
-            if !amended.is_empty() && submit.template.in_place.is_none() {
-                actions.push(UserAction::Amend(corrected_template(&submit.template), amended));
-            }
-        }
-        actions.push(UserAction::RunAgain(tasks));
-        for action in actions.into_iter().rev() {
-            self.actions.push_front((Time(0), action));
-        }
+        self.actions.push_front((Time(0), UserAction::RunAgain(tasks)));
     }
 
-    fn submit(
-        &mut self,
-        template: Arc<Template>,
-        tasks: Vec<TaskBody>,
-        amends: Vec<TaskId>,
-        out: &mut UserOutputs,
-    ) {
+    fn submit(&mut self, template: Arc<Template>, tasks: Vec<TaskBody>, out: &mut UserOutputs) {
         self.sequence += 1;
         self.send_request(
             Submit {
@@ -204,7 +175,6 @@ impl User {
                 begins: None,
                 is_held: false,
                 rows: Vec::new(),
-                amends,
                 groups: Vec::new(),
             },
             out,
@@ -230,29 +200,5 @@ impl User {
 fn drop_dependencies(tasks: &mut [TaskBody], lost: &BTreeSet<TaskId>) {
     for task in tasks {
         task.dependencies.retain(|dependency| !lost.contains(&dependency.first));
-    }
-}
-
-fn corrected_body(body: &TaskBody) -> TaskBody {
-    let mut body = body.clone();
-    body.inputs.push(correction(CORRECTION));
-    body
-}
-
-/// Simulates a correction by adding an input to a template.
-///
-/// A template without a submit ID is returned unchanged. The master can only match such a template
-/// to its submit by comparing contents, so a changed template would not match.
-fn corrected_template(template: &Template) -> Arc<Template> {
-    let mut template = template.clone();
-    template.inputs.extend(template.submit.map(|_| correction("common")));
-    Arc::new(template)
-}
-
-fn correction(name: &str) -> InputFile {
-    InputFile {
-        name: path(name),
-        file: FileRef { digest: digest_from_seed(u64::MAX), bytes: 100 },
-        kind: InputKind::Data,
     }
 }

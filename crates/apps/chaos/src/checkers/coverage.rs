@@ -82,8 +82,6 @@ features! {
     Cancel,
     /// The user reruns the task with `muster retry`.
     Retry,
-    /// The task is retried with corrected inputs.
-    Correction,
     /// The task is leased while another site or worker is being drained.
     Drain,
     /// A run is ended by `site stop --now`.
@@ -246,7 +244,6 @@ const EXCLUSIONS: &[Exclusion] = &[
             Feature::SiteOutput,
             Feature::SiteData,
             Feature::Recomputation,
-            Feature::Correction,
         ],
         reason: "a run in place has no files that travel",
     },

@@ -357,7 +357,7 @@ fn features_from_history(
     facts: Facts<'_>,
     entry: &BookedTask,
     run: &SimulatedRun,
-) -> [(Feature, bool); 9] {
+) -> [(Feature, bool); 8] {
     let key = run.attempt.key;
     let mut dependencies = entry.description.body.dependencies.iter();
     let failures = || facts.runs.results(key).filter_map(|ran| ran.result.as_ref().err());
@@ -404,7 +404,6 @@ fn features_from_history(
         (Feature::Recomputation, entry.origin == Origin::Recomputation),
         (Feature::ChangedInput, has_changed_input),
         (Feature::Retry, entry.origin == Origin::Retry),
-        (Feature::Correction, entry.is_corrected),
         (
             Feature::LeaseAhead,
             dependencies.any(|dependency| !is_met(facts.book, key.master, dependency)),

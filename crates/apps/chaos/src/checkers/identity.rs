@@ -37,9 +37,8 @@ impl IdentityChecker {
                 // Look up what the user submitted by `task_uid`, a unique number that the test puts
                 // in each task's arguments. The `ledger` checker verifies that the number belongs
                 // to this task.
-                let mut submissions =
-                    facts.book.descriptions(ScriptedTask::from_argv(&run.argv).task_uid);
-                if !submissions.any(|task| matches_submission(task, run)) {
+                let submitted = facts.book.description(ScriptedTask::from_argv(&run.argv).task_uid);
+                if !submitted.is_some_and(|task| matches_submission(task, run)) {
                     findings.add(
                         "submitted",
                         format!("{attempt} does not run as it was submitted"),

@@ -222,9 +222,7 @@ impl OutcomeChecker {
     }
 
     fn submit_sent(&mut self, user: ActorId, submit: &Submit) {
-        // A submit that amends existing tasks creates no new tasks.
-        let new = submit.tasks.iter().filter(|_| submit.amends.is_empty());
-        let uids = new.map(|body| ScriptedTask::from_argv(&body.argv).task_uid);
+        let uids = submit.tasks.iter().map(|body| ScriptedTask::from_argv(&body.argv).task_uid);
         self.submits.insert((user, submit.sequence), uids.collect());
     }
 

@@ -28,8 +28,6 @@ use muster_sim::scripted_task::ScriptedTask;
 pub struct TaskBook {
     /// The submitted tasks, by `ScriptedTask::task_uid`.
     submitted: BTreeMap<u64, Arc<TaskDescription>>,
-    /// The corrected tasks that users sent for a retry, by `ScriptedTask::task_uid`.
-    corrected: BTreeMap<u64, Arc<TaskDescription>>,
     queues: BTreeMap<MasterId, Queue>,
     /// Each master's queue at the time of its last backup.
     backups: BTreeMap<MasterId, Queue>,
@@ -67,8 +65,6 @@ pub struct BookedTask {
     /// The task as its user submitted it.
     pub description: Arc<TaskDescription>,
     pub origin: Origin,
-    /// Whether `description` is a corrected version that the user sent for a retry.
-    pub is_corrected: bool,
     /// The outcome, and when it became durable.
     pub outcome: Option<(Outcome, Time)>,
     /// The files of the outcome that the master has recorded as lost.
@@ -125,12 +121,9 @@ impl TaskBook {
         })
     }
 
-    /// Returns the task that was submitted with this `task_uid`, followed by its corrected version,
-    /// if any.
-    pub fn descriptions(&self, uid: u64) -> impl Iterator<Item = &TaskDescription> {
-        [&self.submitted, &self.corrected]
-            .into_iter()
-            .filter_map(move |sent| sent.get(&uid).map(Arc::as_ref))
+    /// Returns the task that was submitted with this `task_uid`.
+    pub fn description(&self, uid: u64) -> Option<&TaskDescription> {
+        self.submitted.get(&uid).map(Arc::as_ref)
     }
 
     /// Returns whether a master was restored from a backup, and so has lost part of its history.
@@ -189,13 +182,6 @@ impl TaskBook {
                     }
                 }
             }
-            MasterEvent::Amended(amended) => {
-                queue.change(amended.tasks.iter().map(|(task, _)| *task), |entry| {
-                    if let Some(description) = self.corrected.get(&entry.uid()) {
-                        (entry.description, entry.is_corrected) = (Arc::clone(description), true);
-                    }
-                })
-            }
             MasterEvent::Accounted(outcomes) => {
                 for outcome in outcomes {
                     let entry = queue.tasks.get_mut(&outcome.task);
@@ -247,9 +233,6 @@ impl TaskBook {
     }
 
     fn record_submit(&mut self, submit: &Submit, submitter: Option<&String>) {
-        // `amends` lists the existing tasks that this submit corrects.
-        let by_uid =
-            if submit.amends.is_empty() { &mut self.submitted } else { &mut self.corrected };
         for body in &submit.tasks {
             let program = ScriptedTask::from_argv(&body.argv);
             let description = TaskDescription {
@@ -258,7 +241,7 @@ impl TaskBook {
                 program,
                 submitter: submitter.cloned(),
             };
-            by_uid.insert(program.task_uid, Arc::new(description));
+            self.submitted.insert(program.task_uid, Arc::new(description));
         }
     }
 }
@@ -269,18 +252,13 @@ impl Queue {
         // `sequence` then holds the ID of the original task.
         if submitted.session == RECOMPUTE_SESSION {
             if let Some(producer) = self.tasks.get(&TaskId(submitted.sequence)) {
-                self.add(
-                    submitted.first,
-                    Arc::clone(&producer.description),
-                    producer.is_corrected,
-                    Origin::Recomputation,
-                );
+                self.add(submitted.first, Arc::clone(&producer.description), Origin::Recomputation);
             }
             return;
         }
         for (task, body) in (submitted.first.0..).zip(&submitted.tasks) {
             if let Some(description) = sent.get(&ScriptedTask::from_argv(&body.argv).task_uid) {
-                self.add(TaskId(task), Arc::clone(description), false, Origin::Submit);
+                self.add(TaskId(task), Arc::clone(description), Origin::Submit);
             }
         }
     }
@@ -294,22 +272,14 @@ impl Queue {
         let is_valid = (failed.is_done() == Some(false) || !failed.lost_files.is_empty())
             && !std::mem::replace(&mut failed.is_retried, true);
         let description = Arc::clone(&failed.description);
-        let is_corrected = failed.is_corrected;
-        self.add(new, description, is_corrected, Origin::Retry);
+        self.add(new, description, Origin::Retry);
         is_valid
     }
 
-    fn add(
-        &mut self,
-        task: TaskId,
-        description: Arc<TaskDescription>,
-        is_corrected: bool,
-        origin: Origin,
-    ) {
+    fn add(&mut self, task: TaskId, description: Arc<TaskDescription>, origin: Origin) {
         let entry = BookedTask {
             description,
             origin,
-            is_corrected,
             outcome: None,
             lost_files: Vec::new(),
             failures: Vec::new(),

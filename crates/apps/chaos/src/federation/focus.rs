@@ -135,9 +135,7 @@ pub fn template_favours(feature: Feature, template: &Template) -> bool {
             Feature::FastAbort => {
                 template.policy.fast_abort_percent.is_some() && !template.speculation
             }
-            Feature::SiteData | Feature::Correction | Feature::LeaseAhead => {
-                template.in_place.is_none()
-            }
+            Feature::SiteData | Feature::LeaseAhead => template.in_place.is_none(),
             Feature::InputFrom | Feature::CachedOutput => !template.outputs.is_empty(),
             Feature::SiteOutput | Feature::Recomputation | Feature::ChangedInput => {
                 outputs.any(|output| output.location == OutputLocation::Site)
@@ -153,7 +151,6 @@ pub fn program_favours(feature: Feature, task: &ScriptedTask) -> bool {
         Feature::BackOff => task.stall_permille > 0,
         Feature::SecondTry => task.memory_bytes > 1 << 30,
         Feature::LaterProcessor => task.quirk == Quirk::NeedsLateProcessor,
-        Feature::Correction => task.quirk == Quirk::NeedsCorrection,
         // The program must write different output each time it runs.
         Feature::ChangedInput => task.has_other_bytes,
         _ => true,

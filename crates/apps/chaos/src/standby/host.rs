@@ -302,8 +302,9 @@ impl World {
         if primary.acknowledged_count >= limit.0 as usize {
             return Ok(());
         }
-        for index in primary.acknowledged_count..limit.0 as usize {
-            self.history.acknowledge(*process_id, index, disk.journal[index])?;
+        let records = disk.journal[..limit.0 as usize].iter().enumerate();
+        for (index, record) in records.skip(primary.acknowledged_count) {
+            self.history.acknowledge(*process_id, index, *record)?;
         }
         primary.acknowledged_count = limit.0 as usize;
         self.check_in_sync()

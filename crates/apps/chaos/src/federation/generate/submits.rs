@@ -317,7 +317,7 @@ pub(super) fn draw_program(
         _ => 0,
     };
     let quirk = match rng.below(16) {
-        0 => Quirk::NeedsCorrection,
+        0 => Quirk::AlwaysFails,
         1 | 2 if template.excluded.is_empty() => Quirk::NeedsLateProcessor,
         // The tasks of one submit in five need an executable that some workers lack. The category
         // name ends in the submit's number, so its last digit selects these submits.

@@ -41,7 +41,7 @@ impl TopologyBuilder {
             let remainder = rng.below(divisor);
             actions.push((Time(rng.below(180_000_000)), UserAction::Cancel { divisor, remainder }));
         }
-        for _ in 0..draw_count(rng, &[Feature::Retry, Feature::Correction]) {
+        for _ in 0..draw_count(rng, &[Feature::Retry]) {
             let at = Time(rng.between(30_000_000, 200_000_000));
             actions.push((at, UserAction::Retry));
             // Sometimes cancel a quarter of the tasks within 10 s of the retry.
