@@ -21,7 +21,7 @@ jobs:
         run: |
           sudo apt-get update
           sudo apt-get install --yes libperl-dev lua5.4 liblua5.4-dev
-      - run: rustup default 1.95.0
+      - run: rustup default 1.100.1
       - run: cargo xtask release
       - name: Run a task with the archive on glibc 2.28
         run: |

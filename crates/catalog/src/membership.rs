@@ -197,9 +197,8 @@ impl CatalogReplica {
         }
         let change = step.to_raft();
         let by = self.peer.clone();
-        let context = vec![ENTRY_SCHEMA];
-        let context = postcard::to_extend(&MembershipEntry { id, by, step }, context)
-            .expect("plain data always serializes");
+        let mut context = vec![ENTRY_SCHEMA];
+        muster_proto::tagged::append(&MembershipEntry { id, by, step }, &mut context);
         let is_accepted = self.raft_node.propose_conf_change(context, change).is_ok();
         let entries = self.raft_node.raft.raft_log.unstable_entries();
         // Check what was appended, because the library replaces an invalid change with an empty

@@ -435,8 +435,9 @@ fn refusal(request: RequestId, refusal: Refusal) -> ReplicaOutput {
 
 /// Encodes a proposal as the data of an entry, with its schema in front.
 fn encode_proposal(proposal: &Proposal) -> Vec<u8> {
-    let bytes = vec![PROPOSAL_SCHEMA];
-    postcard::to_extend(proposal, bytes).expect("plain data always serializes")
+    let mut bytes = vec![PROPOSAL_SCHEMA];
+    muster_proto::tagged::append(proposal, &mut bytes);
+    bytes
 }
 
 /// Decodes the proposal of an entry. Returns `None` if this release cannot read it.

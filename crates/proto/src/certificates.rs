@@ -146,7 +146,7 @@ pub struct TrustReply {
 impl TrustQuery {
     /// Encodes the query. The first byte is zero, which distinguishes a query from a request.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(&(0_u8, self)).unwrap_or_default()
+        postcard::to_vec(&(0_u8, self)).unwrap_or_default()
     }
 
     /// Decodes a query; `None` for malformed input or trailing bytes.
@@ -158,14 +158,14 @@ impl TrustQuery {
 impl CertificateRequest {
     /// Encodes the request.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).unwrap_or_default()
+        postcard::to_vec(self).unwrap_or_default()
     }
 }
 
 impl WantedCertificate {
     /// Encodes the wanted certificate. The request's signature covers these bytes.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).unwrap_or_default()
+        postcard::to_vec(self).unwrap_or_default()
     }
 
     /// Decodes the wanted certificate. Returns `None` for malformed input, trailing bytes or
@@ -180,7 +180,7 @@ impl WantedCertificate {
 impl CertificateReply {
     /// Encodes the reply.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).unwrap_or_default()
+        postcard::to_vec(self).unwrap_or_default()
     }
 }
 
@@ -234,8 +234,8 @@ impl TrustList {
     /// Encodes the list. The authority's signature covers these bytes.
     pub fn encode(&self) -> Vec<u8> {
         let encoded = match &self.standbys[..] {
-            [] => postcard::to_stdvec(self),
-            standbys => postcard::to_stdvec(&(self, standbys)),
+            [] => postcard::to_vec(self),
+            standbys => postcard::to_vec(&(self, standbys)),
         };
         encoded.unwrap_or_default()
     }

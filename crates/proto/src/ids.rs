@@ -22,46 +22,55 @@ macro_rules! id {
 id!(
     /// Identifies a master's queue. Chosen at random when the journal is created, and kept across
     /// restarts.
-    MasterId(u64), "m"
+    MasterId(u64),
+    "m"
 );
 id!(
     /// A random id that a master chooses each time it starts. Two copies of a master's state may
     /// issue the same `TaskId`, so a task is unambiguous only together with the incarnation that
     /// issued its id.
-    Incarnation(u64), "i"
+    Incarnation(u64),
+    "i"
 );
 id!(
     /// Identifies a task within one master. Tasks are numbered from 1 in order of submission. A
     /// master that is restored from a backup skips some numbers.
-    TaskId(u64), "t"
+    TaskId(u64),
+    "t"
 );
 id!(
     /// Identifies a template within one master. Never reused.
-    TemplateId(u32), "k"
+    TemplateId(u32),
+    "k"
 );
 id!(
     /// A counter that increases each time a master starts. A higher epoch fences a lower one.
-    Epoch(u32), "e"
+    Epoch(u32),
+    "e"
 );
 id!(
     /// Identifies a connection within one process.
-    LinkId(u32), "l"
+    LinkId(u32),
+    "l"
 );
 id!(
     /// A log sequence number: the position of a journal record, starting at 1. `Lsn(0)` precedes
     /// all records.
-    Lsn(u64), "j"
+    Lsn(u64),
+    "j"
 );
 
 id!(
     /// Identifies one copy of a master's state directory. The original and each copy have different
     /// ids.
-    CopyId(u64), "c"
+    CopyId(u64),
+    "c"
 );
 id!(
     /// A random id for one stream that mirrors a primary master's state to its standby. Each stream
     /// begins with a snapshot.
-    MirrorId(u64), "r"
+    MirrorId(u64),
+    "r"
 );
 
 /// Identifies a task across masters.

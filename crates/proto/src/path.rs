@@ -183,7 +183,7 @@ mod tests {
             long_part.as_str(),
         ] {
             assert!(RelPath::new(hostile).is_err(), "{hostile:?}");
-            let bytes = postcard::to_stdvec(hostile).expect("a string");
+            let bytes = postcard::to_vec(hostile).expect("a string");
             assert!(postcard::from_bytes::<RelPath>(&bytes).is_err(), "{hostile:?} on the wire");
         }
     }
@@ -216,7 +216,7 @@ mod tests {
     fn ordinary_names_pass() {
         for name in ["a", "a b", "-rf", "..a", "a..", ".hidden", "out/*.dat", "größe/日本"] {
             let path = RelPath::new(name).expect(name);
-            let bytes = postcard::to_stdvec(&path).expect("a path");
+            let bytes = postcard::to_vec(&path).expect("a path");
             assert_eq!(postcard::from_bytes::<RelPath>(&bytes), Ok(path));
         }
     }

@@ -70,7 +70,7 @@ impl Worker {
         };
         // An amount becomes `None` once the attempts need more of that resource than there is.
         let mut remaining = amounts(self.config.shape).map(Some);
-        for (_, attempt) in self.attempts.iter() {
+        for attempt in self.attempts.values() {
             for (remaining, needed) in remaining.iter_mut().zip(amounts(attempt.template.resources))
             {
                 *remaining = remaining.and_then(|remaining| remaining.checked_sub(needed));

@@ -243,6 +243,7 @@ async fn dial_with(
         fs::read(fixture.keys().join("authority.pem")).expect("the authority's certificate");
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(&trusted).expect("a certificate")).expect("a root");
+    #[expect(deprecated, reason = "it is the provider that Muster uses")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])

@@ -86,5 +86,5 @@ pub(super) fn short_hash(bytes: &[u8]) -> u64 {
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("plain data always serializes")
+    postcard::to_vec(value).expect("plain data always serializes")
 }

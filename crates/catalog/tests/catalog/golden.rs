@@ -138,7 +138,7 @@ fn proposals(file: u16) -> Vec<u8> {
     });
     let proposals = commands.enumerate().map(proposal);
     proposals
-        .flat_map(|proposal| postcard::to_allocvec(&proposal).expect("the sample serializes"))
+        .flat_map(|proposal| postcard::to_vec(&proposal).expect("the sample serializes"))
         .collect()
 }
 
@@ -265,7 +265,7 @@ fn messages() -> Vec<u8> {
     let message = |body| Message { from: NodeId(1), to: NodeId(2), term: 3, body };
     let messages = std::iter::successors(Some(append), next_body).map(message);
     messages
-        .flat_map(|message| postcard::to_allocvec(&message).expect("the sample serializes"))
+        .flat_map(|message| postcard::to_vec(&message).expect("the sample serializes"))
         .collect()
 }
 
@@ -283,7 +283,7 @@ fn forwarded_messages() -> Vec<u8> {
         number: 300,
         response: Box::new(muster_proto::catalog::Response::MembershipChanged),
     };
-    postcard::to_allocvec(&(forward, response)).expect("the sample serializes")
+    postcard::to_vec(&(forward, response)).expect("the sample serializes")
 }
 
 fn sample_records() -> Vec<(&'static str, CatalogRecord)> {

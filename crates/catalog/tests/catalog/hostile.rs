@@ -90,7 +90,7 @@ impl Victim {
                 }
                 ReplicaOutput::Send { message, .. } => {
                     self.sent_count += 1;
-                    let bytes = postcard::to_allocvec(&message).expect("the message serializes");
+                    let bytes = postcard::to_vec(&message).expect("the message serializes");
                     assert!(bytes.len() < 1 << 20, "a message fits a frame");
                 }
                 ReplicaOutput::Halt(_) => self.halted = true,

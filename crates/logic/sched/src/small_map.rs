@@ -9,13 +9,13 @@ use smallvec::SmallVec;
 /// A map ordered by its keys. A look-up costs O(log n), an insertion or removal O(n).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SmallMap<K, V> {
-    entries: SmallVec<[(K, V); 1]>,
+    entries: SmallVec<(K, V), 1>,
 }
 
 impl<K: Ord + Copy, V> SmallMap<K, V> {
     /// Creates an empty map without allocating.
     pub const fn new() -> Self {
-        Self { entries: SmallVec::new_const() }
+        Self { entries: SmallVec::new() }
     }
 
     pub fn len(&self) -> usize {
@@ -82,7 +82,7 @@ impl<K: Ord + Copy, V> SmallMap<K, V> {
 
     /// Removes the keys for which `keep` is false.
     pub fn retain(&mut self, mut keep: impl FnMut(K, &mut V) -> bool) {
-        self.entries.retain(|(key, value)| keep(*key, value));
+        self.entries.retain_mut(|(key, value)| keep(*key, value));
     }
 
     /// Iterates over the entries in key order.

@@ -12,11 +12,11 @@ fn drain(harness: &mut Harness, change: DrainChange, window: &DrainWindow) -> Ve
     let drains = Drains { master: MasterId(0), change, windows: vec![window.clone()] };
     harness.receive(user, drains);
     let frames = harness.take_frames(user).into_iter();
-    let answers = frames.filter_map(|frame| match frame {
+    let mut answers = frames.filter_map(|frame| match frame {
         Frame::Drains(drains) => Some(drains.windows),
         _ => None,
     });
-    answers.last().expect("the master replies")
+    answers.next_back().expect("the master replies")
 }
 
 fn now_ms(harness: &Harness) -> u64 {
@@ -112,11 +112,11 @@ fn s4_every_undrained_site_gets_the_full_demand() {
             harness.take_frames(site);
             harness.receive(site, PoolCapacity { workers: 10 });
             let frames = harness.take_frames(site).into_iter();
-            let demands = frames.filter_map(|frame| match frame {
+            let mut demands = frames.filter_map(|frame| match frame {
                 Frame::Demand(demand) => Some(demand.tasks),
                 _ => None,
             });
-            let tasks = demands.last().expect("the master replies").into_iter();
+            let tasks = demands.next_back().expect("the master replies").into_iter();
             tasks.map(|tasks| tasks.count).sum::<u64>()
         })
     };

@@ -5,7 +5,6 @@ mod places;
 
 use std::collections::{BTreeSet, HashSet};
 use std::fs::File;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use clap::Args;
@@ -16,6 +15,7 @@ use muster_report::text_table::Align::{Left, Right};
 use muster_report::text_table::TextTable;
 use serde_json::json;
 use walkdir::WalkDir;
+use walkdir::os::unix::MetadataExt as _;
 
 use crate::output::print;
 use places::DiskPlace;

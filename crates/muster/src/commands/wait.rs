@@ -1,9 +1,10 @@
 //! `muster wait`: waits for tasks and downloads their outputs.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::Args;
+use muster_host::clock::Clock;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::text::escape::escape_control;
@@ -99,13 +100,13 @@ pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
 
 /// Judges a study whose steps all ran locally, once their commands have ended.
 fn wait_for_local_steps(args: &WaitArgs) -> Result<ExitCode, CommandError> {
-    let limit = args.receive.timeout.map_or(Duration::MAX, |span| Duration::from_micros(span.0));
-    let started = Instant::now();
+    let clock = Clock::start();
+    let deadline = args.receive.timeout.map(|span| clock.now() + span);
     let study = loop {
         let study = Study::from_records(&current_directory(), Detail::States)?;
         if args.discard || study.wanted_rows().all(|row| row.current().state != KnownState::Open) {
             break study;
-        } else if started.elapsed() > limit {
+        } else if deadline.is_some_and(|deadline| clock.now() > deadline) {
             return Ok(ExitCode::TimedOut);
         }
         std::thread::sleep(LOCAL_POLL_INTERVAL);

@@ -27,7 +27,7 @@ impl Template {
             declared.filter(|(name, _)| BINDING.contains(&&**name)).cloned().collect();
         let exported = private.exported.entries();
         self.exported = exported.filter(|(name, _)| BINDING.contains(name)).collect();
-        postcard::to_stdvec(&private).expect("variables can be encoded")
+        postcard::to_vec(&private).expect("variables can be encoded")
     }
 
     /// Returns a copy with the variables from `contents`, or `None` if these are malformed.

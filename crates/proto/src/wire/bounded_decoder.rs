@@ -1,11 +1,15 @@
 //! A postcard decoder for untrusted input, which never allocates based on a declared length.
 
+use std::convert::Infallible;
+
 use postcard::de_flavors::{Flavor, Slice};
-use postcard::{Deserializer, Result};
+use postcard::{Deserializer, DeserializerError, UnexpectedEnd};
 use serde::Deserialize;
 
 /// Decodes a value from the start of a peer's bytes; returns it and how many bytes are left over.
-pub(crate) fn take<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<(T, usize)> {
+pub(crate) fn take<'de, T: Deserialize<'de>>(
+    bytes: &'de [u8],
+) -> Result<(T, usize), DeserializerError<UnexpectedEnd, Infallible>> {
     let mut deserializer = Deserializer::from_flavor(PeerBytes(Slice::new(bytes)));
     let value = T::deserialize(&mut deserializer)?;
     Ok((value, deserializer.finalize()?.len()))
@@ -20,10 +24,11 @@ struct PeerBytes<'de>(Slice<'de>);
 
 impl<'de> Flavor<'de> for PeerBytes<'de> {
     type Remainder = &'de [u8];
-    type Source = &'de [u8];
+    type PopError = UnexpectedEnd;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn pop(&mut self) -> Result<u8> {
+    fn pop(&mut self) -> Result<u8, UnexpectedEnd> {
         self.0.pop()
     }
 
@@ -34,11 +39,11 @@ impl<'de> Flavor<'de> for PeerBytes<'de> {
     }
 
     #[inline]
-    fn try_take_n(&mut self, count: usize) -> Result<&'de [u8]> {
+    fn try_take_n(&mut self, count: usize) -> Result<&'de [u8], UnexpectedEnd> {
         self.0.try_take_n(count)
     }
 
-    fn finalize(self) -> Result<&'de [u8]> {
+    fn finalize(self) -> Result<&'de [u8], Infallible> {
         self.0.finalize()
     }
 }

@@ -144,7 +144,7 @@ impl SitePeer {
     /// # Panics
     /// Panics if there are more than [`SITE_PEERS_MAX`] peers, or their names are too long.
     pub fn encode(peers: &[SitePeer]) -> Vec<u8> {
-        let bytes = postcard::to_stdvec(peers).expect("names and addresses always serialize");
+        let bytes = postcard::to_vec(peers).expect("names and addresses always serialize");
         assert!(
             peers.len() <= SITE_PEERS_MAX && bytes.len() <= SITE_PEERS_BYTES_MAX,
             "the peer list exceeds its size limit"
@@ -212,7 +212,7 @@ impl BulkRequest {
     /// Panics if the encoding exceeds `REQUEST_BYTES_MAX`. Callers split requests at
     /// [`DIGESTS_PER_REQUEST_MAX`] or [`PARTS_PER_REQUEST_MAX`].
     pub fn encode(&self) -> Vec<u8> {
-        let bytes = postcard::to_stdvec(self).expect("our own requests always serialize");
+        let bytes = postcard::to_vec(self).expect("our own requests always serialize");
         assert!(
             bytes.len() <= REQUEST_BYTES_MAX,
             "the request is too large; the caller must split it"

@@ -26,7 +26,7 @@ pub const MESSAGE_BYTES_MAX: usize = 16 << 10;
 /// # Panics
 /// Panics if the message is longer than [`MESSAGE_BYTES_MAX`].
 pub fn encode(message: &impl Serialize) -> Vec<u8> {
-    let bytes = postcard::to_stdvec(message).expect("plain data always serializes");
+    let bytes = postcard::to_vec(message).expect("plain data always serializes");
     assert!(bytes.len() <= MESSAGE_BYTES_MAX, "message too long");
     [&(bytes.len() as u32).to_le_bytes()[..], &bytes].concat()
 }

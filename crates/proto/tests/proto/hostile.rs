@@ -119,7 +119,7 @@ proptest! {
             prop_assert!(path.parts().all(|part| !matches!(part, "" | "." | "..")));
         }
         prop_assert_eq!(text.parse::<Digest>().map(|digest| digest.to_string()).ok(), text.parse::<Digest>().ok().map(|_| text.clone()));
-        let bytes = postcard::to_stdvec(&text).expect("a text serializes");
+        let bytes = postcard::to_vec(&text).expect("a text serializes");
         if let Ok(words) = postcard::from_bytes::<Argv>(&bytes) {
             let listed: Vec<&str> = words.iter().collect();
             prop_assert_eq!(Argv::new(&listed), Ok(words));
@@ -253,7 +253,7 @@ fn sequences_beyond_their_limit_are_refused() {
         "too many sentences",
     );
     let long_argv = "a\0".repeat(WORDS_BYTES_MAX / 2) + "b";
-    let bytes = postcard::to_stdvec(&long_argv).expect("a text serializes");
+    let bytes = postcard::to_vec(&long_argv).expect("a text serializes");
     assert!(
         postcard::from_bytes::<Argv>(&bytes).is_err(),
         "an overlong command line must be refused"

@@ -139,5 +139,5 @@ fn path(name: &str) -> RelPath {
 }
 
 fn bytes_of(value: &impl serde::Serialize) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("our own values serialize")
+    postcard::to_vec(value).expect("our own values serialize")
 }

@@ -12,7 +12,7 @@ use crate::draw::Draw;
 use crate::golden::{decoded, encoded};
 
 fn bytes_of(value: &impl serde::Serialize) -> usize {
-    postcard::to_stdvec(value).expect("our own values serialize").len()
+    postcard::to_vec(value).expect("our own values serialize").len()
 }
 
 proptest! {

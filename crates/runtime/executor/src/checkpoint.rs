@@ -64,7 +64,7 @@ pub(crate) fn build_snapshot(
     // The outputs of a success may include files that the user must not get after an interruption.
     let mixes_outputs = finished.reason == ExitReason::Exited(0)
         && execution.outputs.iter().any(|output| output.when == ReturnWhen::Success);
-    let layout = postcard::to_stdvec(&saved.layout).map_err(io::Error::other)?;
+    let layout = postcard::to_vec(&saved.layout).map_err(io::Error::other)?;
     Ok(Checkpoint {
         withheld: if mixes_outputs { files.len() } else { saved.withheld.len() } as u32,
         files,

@@ -271,7 +271,7 @@ impl ForkServer {
             user_namespace: self.config.user_namespace || namespace == UserNamespace::ForOverlay,
             cache_bytes_max: self.config.cache_bytes_max,
         };
-        let bytes = postcard::to_stdvec(&request).map_err(io::Error::other)?;
+        let bytes = postcard::to_vec(&request).map_err(io::Error::other)?;
         let fds = [supervisor_end.as_fd()];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut ancillary = SendAncillaryBuffer::new(&mut space);

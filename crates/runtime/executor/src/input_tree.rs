@@ -56,7 +56,7 @@ impl<'a> InputTree<'a> {
     /// Returns a digest of everything that `build` depends on.
     pub fn digest(&self, destination: &RelPath, execution: &ExecutionSpec) -> Digest {
         let parts = (destination, &self.archives, directory_mode(execution).as_raw_mode());
-        let encoded = postcard::to_stdvec(&parts).expect("inputs can be encoded");
+        let encoded = postcard::to_vec(&parts).expect("inputs can be encoded");
         Digest(*blake3::hash(&encoded).as_bytes())
     }
 

@@ -452,12 +452,10 @@ pub enum MissingReason {
 pub fn encode<T: Serialize>(message: &T, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; HEADER_BYTES]);
-    let mut buffer = postcard::to_extend(message, std::mem::take(out))
-        .expect("serializing into a Vec cannot fail");
-    let length = buffer.len() - start - HEADER_BYTES;
+    muster_proto::tagged::append(message, out);
+    let length = out.len() - start - HEADER_BYTES;
     assert!(length <= FRAME_BYTES_MAX, "a frame of {length} bytes for a slot supervisor");
-    buffer[start..start + HEADER_BYTES].copy_from_slice(&(length as u32).to_le_bytes());
-    *out = buffer;
+    out[start..start + HEADER_BYTES].copy_from_slice(&(length as u32).to_le_bytes());
 }
 
 /// Decodes messages from bytes that arrive in pieces.

@@ -41,12 +41,12 @@ impl DiskHashCache {
     /// Loads the cache from `path`. The file is created when the first record is added.
     pub fn open(path: PathBuf) -> DiskHashCache {
         let bytes = read(&path).unwrap_or_default();
-        let records = bytes.chunks_exact(RECORD_BYTES);
-        if !records.remainder().is_empty() || bytes.len() > RECORDS_MAX * RECORD_BYTES {
+        let (records, rest) = bytes.as_chunks::<RECORD_BYTES>();
+        if !rest.is_empty() || bytes.len() > RECORDS_MAX * RECORD_BYTES {
             // Start a new cache file if this one ends in a partial record or has grown too large.
             let _ = fs::remove_file(&path);
         }
-        DiskHashCache { path: Some(path), entries: records.filter_map(decode).collect() }
+        DiskHashCache { path: Some(path), entries: records.iter().filter_map(decode).collect() }
     }
 
     /// Returns the digest and length of the file at `path`, reading it only on a cache miss.
@@ -140,8 +140,8 @@ fn is_old_enough(changed_ns: u64) -> bool {
 fn encode(fingerprint: &Fingerprint, digest: Digest) -> [u8; RECORD_BYTES] {
     let mut record = [0; RECORD_BYTES];
     let (fields, checksum) = record.split_at_mut(RECORD_BYTES - CHECKSUM_BYTES);
-    for (field, number) in fields.chunks_exact_mut(8).zip(fingerprint) {
-        field.copy_from_slice(&number.to_le_bytes());
+    for (field, number) in fields.as_chunks_mut().0.iter_mut().zip(fingerprint) {
+        *field = number.to_le_bytes();
     }
     fields[8 * fingerprint.len()..].copy_from_slice(&digest.0);
     checksum.copy_from_slice(&blake3::hash(fields).as_bytes()[..CHECKSUM_BYTES]);
@@ -149,14 +149,14 @@ fn encode(fingerprint: &Fingerprint, digest: Digest) -> [u8; RECORD_BYTES] {
 }
 
 /// Decodes a record; `None` if it is corrupt.
-fn decode(record: &[u8]) -> Option<(Fingerprint, Digest)> {
+fn decode(record: &[u8; RECORD_BYTES]) -> Option<(Fingerprint, Digest)> {
     let mut fingerprint = Fingerprint::default();
-    for (number, bytes) in fingerprint.iter_mut().zip(record.chunks_exact(8)) {
-        *number = u64::from_le_bytes(bytes.try_into().ok()?);
+    for (number, bytes) in fingerprint.iter_mut().zip(record.as_chunks().0) {
+        *number = u64::from_le_bytes(*bytes);
     }
     let digest = record.get(8 * fingerprint.len()..RECORD_BYTES - CHECKSUM_BYTES)?;
     let digest = Digest(digest.try_into().ok()?);
-    (encode(&fingerprint, digest) == record).then_some((fingerprint, digest))
+    (encode(&fingerprint, digest) == *record).then_some((fingerprint, digest))
 }
 
 const CACHE_OPEN_FLAGS: OFlags = OFlags::NOFOLLOW.union(OFlags::NONBLOCK);

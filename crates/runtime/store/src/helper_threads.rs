@@ -51,7 +51,7 @@ pub fn extend_budget() {
 impl Permit {
     fn take() -> Option<Permit> {
         AVAILABLE_THREADS
-            .fetch_update(Relaxed, Relaxed, |free| free.checked_sub(1))
+            .try_update(Relaxed, Relaxed, |free| free.checked_sub(1))
             .ok()
             .map(|_| Permit)
     }

@@ -476,7 +476,7 @@ impl Pools {
             return false;
         }
         pool.pilots_left -= 1;
-        pool.ended_at = Some(now).filter(|_| pool.pilots_left == 0);
+        pool.ended_at = (pool.pilots_left == 0).then_some(now);
         self.pilots_left -= 1;
         true
     }

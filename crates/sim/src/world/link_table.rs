@@ -22,7 +22,7 @@ pub(super) struct Link {
 #[derive(Debug, Default)]
 pub(super) struct LinkTable {
     /// Stores two links inline, because few workers open more than two in their lifetime.
-    slots: SmallVec<[Option<Link>; 2]>,
+    slots: SmallVec<Option<Link>, 2>,
 }
 
 impl LinkTable {

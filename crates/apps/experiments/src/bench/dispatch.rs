@@ -205,7 +205,7 @@ fn measure_baseline(clock: Clock, program: &Path, runs: u32) -> Result<f64, Comm
     let remaining = AtomicU32::new(runs);
     let decrement = |remaining: u32| remaining.checked_sub(1);
     let spawn_loop = || {
-        while remaining.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok() {
+        while remaining.try_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok() {
             let mut process = Process::new(program);
             process.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
             process.status()?;

@@ -73,7 +73,7 @@ pub(super) struct Turn<U> {
 }
 
 /// The classes that compete for the next slot in a pass.
-pub(super) type Heads = SmallVec<[Rank; 4]>;
+pub(super) type Heads = SmallVec<Rank, 4>;
 
 /// The classes that have ready tasks.
 #[derive(Debug, Default)]

@@ -30,9 +30,9 @@ pub(super) fn describe(system: &BatchSystem) -> Result<Program, FileError> {
 pub fn program_sha256() -> Result<String, FileError> {
     static SHA256: OnceLock<String> = OnceLock::new();
     hash_once(&SHA256, |mut file| {
-        let mut hasher = Sha256::new();
-        io::copy(&mut file, &mut hasher)?;
-        Ok(format!("{:x}", hasher.finalize()))
+        let mut bytes = Vec::new();
+        io::Read::read_to_end(&mut file, &mut bytes)?;
+        Ok(data_encoding::HEXLOWER.encode(&Sha256::digest(bytes)))
     })
 }
 

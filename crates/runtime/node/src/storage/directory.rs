@@ -108,7 +108,9 @@ impl Backend for Directory {
                     path.to_owned(),
                     ListedFile {
                         bytes: metadata.len(),
-                        is_executable: Some(metadata.mode() & 0o100 != 0),
+                        is_executable: Some(
+                            walkdir::os::unix::MetadataExt::mode(&metadata) & 0o100 != 0,
+                        ),
                     },
                 );
             }

@@ -66,7 +66,7 @@ impl SpaceReservation {
     /// Shrinks the reservation by `bytes`.
     fn release(&self, bytes: u64) {
         let subtract = |left: u64| Some(left.saturating_sub(bytes));
-        let before = self.remaining.fetch_update(Relaxed, Relaxed, subtract);
+        let before = self.remaining.try_update(Relaxed, Relaxed, subtract);
         let released = bytes.min(before.unwrap_or_default());
         self.store_total.fetch_sub(released, Relaxed);
     }

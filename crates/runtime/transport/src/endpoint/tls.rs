@@ -114,6 +114,7 @@ pub(super) fn prepare_socket(socket: TcpStream) -> BufReader<TcpStream> {
 /// Returns the cryptography provider. It is passed explicitly, because any library could change the
 /// process-wide default.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
+    #[expect(deprecated, reason = "aws-lc-rs costs a large build in C, and 35 ms at each start")]
     let mut provider = ring::default_provider();
     // Prefer AES-128, which is as strong as the handshake's keys and about 25 % faster than
     // AES-256.

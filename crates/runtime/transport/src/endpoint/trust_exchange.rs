@@ -115,7 +115,7 @@ async fn sync_trust_list(link: &Link, credentials: &Credentials) -> Option<u64> 
     if let Some(trust) = reply.trust {
         trusted.learn(&trust);
     } else if reply.number < query.number {
-        exchange(link, &postcard::to_stdvec(&trusted.signed()?).ok()?).await;
+        exchange(link, &postcard::to_vec(&trusted.signed()?).ok()?).await;
     }
     Some(reply.number)
 }
@@ -166,7 +166,7 @@ pub(super) async fn answer_query(
         }
     }
     let trust = trusted.signed().filter(|_| member.is_some() && query.number < our_number);
-    write(&mut send_stream, &postcard::to_stdvec(&TrustReply { number: our_number, trust }).ok()?)
+    write(&mut send_stream, &postcard::to_vec(&TrustReply { number: our_number, trust }).ok()?)
         .await?;
     if query.number > our_number {
         let (mut send_stream, mut recv_stream) = connection.accept_bi().await.ok()?;

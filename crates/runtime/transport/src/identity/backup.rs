@@ -154,8 +154,7 @@ impl Backup {
     }
 
     fn hash(&self) -> String {
-        let bytes =
-            postcard::to_stdvec(&(&self.key, &self.trust, &self.members)).unwrap_or_default();
+        let bytes = postcard::to_vec(&(&self.key, &self.trust, &self.members)).unwrap_or_default();
         blake3::hash(&bytes).to_string()
     }
 

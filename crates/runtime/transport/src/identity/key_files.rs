@@ -7,6 +7,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use super::IdentityError;
+use crate::endpoint::tls;
 
 /// What to do if the file already exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,10 +90,7 @@ pub(super) fn lock(dir: &Path) -> Result<File, IdentityError> {
 
 /// Fills `bytes` from the system's random number generator.
 pub(super) fn fill_random(bytes: &mut [u8]) -> Result<(), IdentityError> {
-    rustls::crypto::ring::default_provider()
-        .secure_random
-        .fill(bytes)
-        .map_err(|_| IdentityError::NoRandom)
+    tls::provider().secure_random.fill(bytes).map_err(|_| IdentityError::NoRandom)
 }
 
 fn write(path: &Path, text: &str) -> io::Result<()> {

@@ -1,11 +1,11 @@
 //! Signs and verifies certificate requests, trust lists and successor authorities.
 
 use rcgen::{KeyPair, SigningKey as _};
-use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::IdentityError;
 use super::credentials::public_key_of;
+use crate::endpoint::tls;
 
 /// Domain separation: a signature made for one purpose is invalid for any other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub(super) fn is_signed(
         return false;
     };
     let message = [purpose.domain_prefix(), bytes].concat();
-    let algorithms = ring::default_provider().signature_verification_algorithms;
+    let algorithms = tls::provider().signature_verification_algorithms;
     // Trying every algorithm is safe, because only the algorithm for the key's type can succeed.
     let mut algorithms = algorithms.all.iter();
     algorithms.any(|algorithm| algorithm.verify_signature(&key, &message, signature).is_ok())

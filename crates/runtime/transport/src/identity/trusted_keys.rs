@@ -223,7 +223,7 @@ fn save_if_newer(dir: &Path, signed: &Trust) -> Result<(), IdentityError> {
 
 /// Writes the list into a directory.
 pub(super) fn save(dir: &Path, signed: &Trust) -> Result<(), IdentityError> {
-    let bytes = postcard::to_stdvec(signed).unwrap_or_default();
+    let bytes = postcard::to_vec(signed).unwrap_or_default();
     let text = data_encoding::HEXLOWER.encode(&bytes) + "\n";
     key_files::write_atomically(&dir.join(FILE), &text, WriteMode::Replace)
 }

@@ -146,6 +146,7 @@ fn bad_protocols(world: &World) -> Vec<Case> {
 pub(super) async fn dial_with_case(address: SocketAddr, world: &World, case: &Case) -> CloseReason {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(world.authority_certificate()).unwrap();
+    #[expect(deprecated, reason = "it is the provider that Muster uses")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])

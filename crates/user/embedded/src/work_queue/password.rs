@@ -35,8 +35,7 @@ pub fn keys_of_password(password: &[u8]) -> Result<PathBuf, CommandError> {
         return Err(InvalidPassword.into());
     }
     let mut derived = [0; DERIVED_BYTES];
-    let cost = scrypt::Params::new(COST_LOG_N, COST_R, COST_P, DERIVED_BYTES);
-    let cost = cost.unwrap_or_else(|_| scrypt::Params::recommended());
+    let cost = scrypt::Params::new(COST_LOG_N, COST_R, COST_P).expect("the parameters are valid");
     // Fails only for an output length that scrypt does not support.
     scrypt::scrypt(password, SALT, &cost, &mut derived).map_err(|_| InvalidPassword)?;
     let (secret, name) = derived.split_at(SECRET_BYTES);

@@ -1,7 +1,6 @@
 //! Decides which arguments name local files or directories to upload.
 
 use std::collections::BTreeMap;
-use std::fs::Metadata;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -99,7 +98,10 @@ pub(super) fn is_within_limit(paths: impl IntoIterator<Item = PathBuf>) -> bool 
     let mut size = DirectorySize::default();
     let mut entries = paths.into_iter().flat_map(|path| walkdir::WalkDir::new(path).into_iter());
     entries.all(|entry| {
-        entry.and_then(|entry| entry.metadata()).ok().is_none_or(|metadata| size.add(&metadata))
+        entry
+            .and_then(|entry| entry.metadata())
+            .ok()
+            .is_none_or(|metadata| size.add(metadata.is_file().then(|| metadata.len())))
     })
 }
 
@@ -111,10 +113,10 @@ pub(crate) struct DirectorySize {
 }
 
 impl DirectorySize {
-    /// Adds an entry. Returns whether the directory is still within the limit.
-    pub fn add(&mut self, metadata: &Metadata) -> bool {
+    /// Adds an entry, with its length if it is a file. Returns whether the directory is still within the limit.
+    pub fn add(&mut self, file_bytes: Option<u64>) -> bool {
         self.entries += 1;
-        self.bytes += if metadata.is_file() { metadata.len() } else { 0 };
+        self.bytes += file_bytes.unwrap_or(0);
         self.bytes <= DIRECTORY_BYTES_MAX && self.entries <= DIRECTORY_ENTRIES_MAX
     }
 

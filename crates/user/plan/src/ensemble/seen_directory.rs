@@ -73,7 +73,7 @@ impl SeenDirectory {
                     left_out.insert(path);
                     continue;
                 };
-                if !size.add(&metadata) {
+                if !size.add(metadata.is_file().then_some(metadata.len())) {
                     return None;
                 }
                 if metadata.is_dir() {

@@ -527,7 +527,9 @@ impl RecordWriter {
                 Err(source) => return Err(FileError::new(&path, source)),
             }
         };
-        *last_created = Some((writer.path.clone(), recent.map_or_else(Instant::now, |(_, at)| at)));
+        #[expect(clippy::disallowed_methods, reason = "the age of a listing affects only speed")]
+        let listed_at = recent.map_or_else(Instant::now, |(_, at)| at);
+        *last_created = Some((writer.path.clone(), listed_at));
         drop(last_created);
         // Ignore errors. Without file locking, other commands merely see the run as finished.
         writer.file.lock().ok();

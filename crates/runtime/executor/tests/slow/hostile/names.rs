@@ -93,7 +93,7 @@ fn accepted_names(long_part: &str) -> [(&'static str, &str); 12] {
 /// Returns whether decoding accepts this name in an `InputFile`, and in an `OutputFile`.
 fn decodes(name: &[u8]) -> [bool; 2] {
     // The name is the first field of both types, and zeros are valid for all other fields.
-    let mut bytes = postcard::to_stdvec(name).expect("bytes can be encoded");
+    let mut bytes = postcard::to_vec(name).expect("bytes can be encoded");
     bytes.extend([0; 64]);
     [
         postcard::from_bytes::<InputFile>(&bytes).is_ok(),

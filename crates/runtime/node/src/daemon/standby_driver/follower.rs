@@ -89,7 +89,7 @@ impl Follower {
     pub async fn run(self) {
         let mut addresses = Vec::new();
         let mut logged_error = String::new();
-        for round in 0.. {
+        for round in 0..=usize::MAX {
             if let Ok(registered) =
                 find_project(&self.catalog, &self.project, CATALOG_TIMEOUT).await
             {

@@ -2,7 +2,6 @@
 
 use std::iter;
 
-use muster_proto::sync::Locked as _;
 use muster_proto::wire::OutputSource;
 
 use super::*;
