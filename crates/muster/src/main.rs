@@ -29,6 +29,7 @@ mod old_names;
 mod output;
 mod own_tunnels;
 mod receive;
+mod replanner;
 mod site_probe;
 mod task_list;
 mod unknown_option;
@@ -150,7 +151,7 @@ impl Command {
             Command::Demo(args) => demo::demo(args),
             Command::Submit(args) => submit::submit(args),
             Command::Wait(args) => wait::wait(args),
-            Command::Status(args) => status::status(args),
+            Command::Status(args) => status::status(args, args::parse_recorded::<run::RunArgs>),
             Command::Report(args) => report::report(args),
             Command::Timeline(args) => report::timeline(args),
             Command::Events(args) => events::events(args),

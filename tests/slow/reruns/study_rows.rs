@@ -64,6 +64,58 @@ fn a_file_from_an_interrupted_download_does_not_make_a_later_step_outdated() {
 }
 
 #[test]
+fn a_named_step_waits_for_the_rows_whose_outputs_it_names() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    ["a", "b"].into_iter().for_each(|name| fixture.write(name, name));
+    run(&fixture, "submit --step copy --output {}.0 cp {} {}.0 ::: a b", 0);
+    run(&fixture, "submit --step again --output {}.1 cp {}.0 {}.1 ::: b a", 0);
+    run(&fixture, "submit --step merge --output all 'cat *.1 > all'", 0);
+    run(&fixture, "submit --step other --output x 'echo > x'", 0);
+    run(&fixture, "wait .", 0);
+    assert_eq!(fixture.read("all"), "ab");
+    fixture.write("b", "new");
+
+    let status = run(&fixture, "status .", 0).stdout;
+    let listed = run(&fixture, "retry . --dry-run", 0).stdout;
+    run(&fixture, "retry .", 0);
+    run(&fixture, "wait .", 0);
+
+    let expected = "copy   2 rows: 1 done, 1 outdated\nagain  2 rows: 1 done, 1 outdated\n\
+                    merge  1 row: 1 outdated\nother  1 row: 1 done\n";
+    assert_eq!(status, expected);
+    let rows = Vec::from_iter(listed.lines().filter_map(|line| line.split(':').next()));
+    assert_eq!(rows, ["copy b", "again b", "merge"]);
+    assert_eq!(fixture.read("all"), "anew");
+}
+
+#[test]
+fn a_failure_is_reported_by_its_step_and_its_arguments() {
+    let fixture = Fixture::new();
+    let _daemons = start_project(&fixture);
+    run(&fixture, "submit --step check test {} = S1 ::: S1 S2", 0);
+
+    let reports = [run(&fixture, "wait .", 1), run(&fixture, "run --step local false ::: S3", 1)];
+
+    assert!(reports[0].stderr.contains(" check S2 (t2) "), "{reports:?}");
+    assert!(reports[1].stderr.contains(" local S3 (t1) "), "{reports:?}");
+}
+
+#[test]
+fn status_compares_inputs_while_the_project_is_down() {
+    let fixture = Fixture::new();
+    let daemons = start_project(&fixture);
+    fixture.write("sheet", "a\nb\n");
+    ["a", "b", "c"].into_iter().for_each(|name| fixture.write(name, name));
+    run(&fixture, "submit --wait --step copy --output {}.0 cp {} {}.0 :::: sheet", 0);
+    drop(daemons);
+    fixture.write("b", "new");
+    fixture.write("sheet", "a\nb\nc\n");
+
+    assert_eq!(run(&fixture, "status .", 0).stdout, "copy  3 rows: 1 done, 1 outdated, 1 new\n");
+}
+
+#[test]
 fn a_resume_that_keeps_a_success_replaces_a_cancelled_mistake() {
     let fixture = Fixture::new();
     let _daemons = start_project(&fixture);

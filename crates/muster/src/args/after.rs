@@ -11,7 +11,7 @@ use muster_proto::task::{Dependency, DependencyKind};
 use muster_proto::task_set::{TaskRange, TaskSet, describe_tasks, tasks_of};
 use muster_proto::wire::KnownState;
 use muster_proto::{RelPath, TaskId};
-use muster_session::run::{RunPlan, tasks_of_step};
+use muster_session::run::{RunPlan, tasks_of_step, wait_for_files};
 use muster_session::studies::read_study_of;
 use muster_session::{Client, to_ranges};
 use muster_study::dependency::{StepWait, TaskDependency};
@@ -75,7 +75,7 @@ impl AfterArgs {
         named: Vec<String>,
         master: &MasterAddressArgs,
     ) -> Result<(), CommandError> {
-        if self.is_empty() && named.is_empty() {
+        if self.is_empty() && named.is_empty() && plan.start.step.is_none() {
             return Ok(());
         }
         let is_local = plan.start.master.is_empty();
@@ -96,16 +96,26 @@ impl AfterArgs {
                 None => selections.push((text, wait)),
             }
         }
-        if is_local
-            && (!selections.is_empty()
-                || self.after_failure.is_some()
-                || !self.input_from.is_empty())
-        {
+        let has_numbers =
+            !selections.is_empty() || self.after_failure.is_some() || !self.input_from.is_empty();
+        if is_local && has_numbers {
             return Err(BadSelector::NoMaster.into());
         }
-        let mut tasks_by_wait = tasks_of_steps(plan, &awaited, master)?;
+        let waits_for_files =
+            plan.start.step.is_some() && !has_numbers && self.after_each.is_none();
+        let directory = &plan.start.directory;
+        let study = if awaited.is_empty() && !waits_for_files {
+            Study::default()
+        } else if is_local {
+            Study::from_records(directory, Detail::States)?
+        } else {
+            master.with_client(async |client| read_study_of(client, directory).await)?
+        };
+        let mut tasks_by_wait = tasks_of_steps(plan, &awaited, &study)?;
         plan.start.awaited_steps = awaited;
-        if is_local {
+        let mut dependencies =
+            if waits_for_files { wait_for_files(&study, plan)? } else { Vec::new() };
+        if is_local || self.is_empty() && plan.start.awaited_steps.is_empty() {
             return Ok(());
         }
         let start = &plan.start;
@@ -135,11 +145,10 @@ impl AfterArgs {
                 .or_default()
                 .extend(ranges_of(text)?.into_iter().flat_map(tasks_of));
         }
-        let mut dependencies = Vec::new();
         for (wait, tasks) in tasks_by_wait {
             dependencies.extend(match wait {
                 StepWait::Each => plan.ensemble.pair_with(&with_outputs(&numbering, tasks)?),
-                StepWait::Succeeded | StepWait::Ended => wait.on(&tasks),
+                StepWait::Succeeded | StepWait::Ended | StepWait::Files => wait.on(&tasks),
             });
         }
         for (first, last) in self.after_failure.as_deref().map_or(Ok(Vec::new()), ranges_of)? {
@@ -168,23 +177,14 @@ impl AfterArgs {
 fn tasks_of_steps(
     plan: &mut RunPlan,
     awaited: &[(String, StepWait)],
-    master: &MasterAddressArgs,
+    study: &Study,
 ) -> Result<BTreeMap<StepWait, Vec<TaskId>>, CommandError> {
     let mut tasks_by_wait = BTreeMap::<StepWait, Vec<TaskId>>::new();
-    if awaited.is_empty() {
-        return Ok(tasks_by_wait);
-    }
-    let directory = &plan.start.directory;
-    let study = if plan.start.master.is_empty() {
-        Study::from_records(directory, Detail::States)?
-    } else {
-        master.with_client(async |client| read_study_of(client, directory).await)?
-    };
     for (name, wait) in awaited {
         if plan.start.step.as_ref() == Some(name) {
             return Err(BadSelector::OwnStep { name: name.clone() }.into());
         }
-        tasks_by_wait.entry(*wait).or_default().extend(tasks_of_step(&study, name, *wait)?);
+        tasks_by_wait.entry(*wait).or_default().extend(tasks_of_step(study, name, *wait)?);
         if let Some(step) = study.step_named(name) {
             let start = &study.runs[study.steps[step].run].start;
             let commands = start.earlier_steps.commands.iter().chain([&start.command]);

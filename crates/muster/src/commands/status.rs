@@ -29,7 +29,7 @@ use muster_transport::identity::Authority;
 use tokio::time::sleep;
 
 use self::text::Details;
-use crate::args::{KeysArgs, MasterAddressArgs};
+use crate::args::{KeysArgs, MasterAddressArgs, ParseRecorded};
 use crate::output::print;
 use crate::own_tunnels::with_own_tunnels;
 use crate::task_list::{ListFormat, print_tasks};
@@ -64,8 +64,8 @@ pub struct StatusArgs {
     csv: bool,
 }
 
-pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
-    let result = print_status(args);
+pub fn status(args: &StatusArgs, parse_run: ParseRecorded) -> Result<ExitCode, CommandError> {
+    let result = print_status(args, parse_run);
     // A script that watches `problems` learns of a master or catalog of another release too.
     if let Err(error) = &result
         && error.exit_code() == ExitCode::VersionMismatch
@@ -77,9 +77,9 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
     result
 }
 
-fn print_status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
+fn print_status(args: &StatusArgs, parse_run: ParseRecorded) -> Result<ExitCode, CommandError> {
     if args.study.is_some() {
-        return steps::print_steps(&args.master, args.json);
+        return steps::print_steps(&args.master, args.json, parse_run);
     }
     let master = args.master.with_runs();
     if let Some(tasks) = &args.tasks {

@@ -235,12 +235,12 @@ impl RunPrinter {
     fn count(&mut self, task: &DeliveredTask<'_>, is_reported: bool) {
         let outcome = task.outcome;
         let failed_before = self.tally.failed;
-        self.tally.count(outcome, is_reported.then_some(|| task.command()));
+        self.tally.count(outcome, task.label.as_deref(), is_reported.then_some(|| task.command()));
         if self.style != PrintStyle::Wait {
             return;
         }
         if outcome.is_cancelled() {
-            self.tally.reports.add(outcome, || task.command());
+            self.tally.reports.add(outcome, task.label.as_deref(), || task.command());
         }
         let awaits_others =
             self.to_download.ranges().any(|range| range != (outcome.task, outcome.task));

@@ -75,7 +75,12 @@ impl Tally {
 
     /// Counts an outcome. `command` produces the command line for the failure report; pass `None`
     /// if a warning already describes the failure.
-    pub fn count(&mut self, outcome: &Outcome, command: Option<impl FnOnce() -> Vec<String>>) {
+    pub fn count(
+        &mut self,
+        outcome: &Outcome,
+        label: Option<&str>,
+        command: Option<impl FnOnce() -> Vec<String>>,
+    ) {
         if outcome.attempts > 1 {
             self.retried += 1;
         }
@@ -98,7 +103,7 @@ impl Tally {
             let stderr = String::from_utf8_lossy(&ran.stderr.tail);
             self.first_missing = self.first_missing.take().or_else(|| MissingPart::find(&stderr));
         }
-        self.reports.add(outcome, command);
+        self.reports.add(outcome, label, command);
     }
 
     /// Counts a task whose files cannot be read. `row` is counted from 0.
@@ -239,10 +244,14 @@ pub(super) mod tests {
     fn summary_counts_outcomes_and_retry_causes() {
         let mut tally = Tally::new(4);
         // Task ID, outcome, number of attempts. `Vec::new` produces an empty command line.
-        tally.count(&outcome(1, ran(Ok(()), ""), 1), Some(Vec::new));
-        tally.count(&outcome(2, ran(Ok(()), ""), 3), Some(Vec::new));
-        tally.count(&outcome(3, OutcomeKind::GivenUp(Failure::LostTooOften), 1), Some(Vec::new));
-        tally.count(&outcome(4, OutcomeKind::Cancelled, 0), Some(Vec::new));
+        tally.count(&outcome(1, ran(Ok(()), ""), 1), None, Some(Vec::new));
+        tally.count(&outcome(2, ran(Ok(()), ""), 3), None, Some(Vec::new));
+        tally.count(
+            &outcome(3, OutcomeKind::GivenUp(Failure::LostTooOften), 1),
+            None,
+            Some(Vec::new),
+        );
+        tally.count(&outcome(4, OutcomeKind::Cancelled, 0), None, Some(Vec::new));
         tally.update_status(StatusReply {
             losses: vec![("link".to_owned(), 2), ("evicted".to_owned(), 0)],
             ..StatusReply::default()
@@ -286,7 +295,7 @@ pub(super) mod tests {
         // Each task fails with a different exit code. Only 20 distinct failures are described.
         for task in 1..=25 {
             let failed = ran(Err(Failure::Exit(2 + task as i32)), stderr);
-            tally.count(&outcome(task, failed, 1), Some(command));
+            tally.count(&outcome(task, failed, 1), None, Some(command));
         }
         let report = tally.reports.describe();
         let first = " t1 ended with exit code 3 (on w1): sim 'a b'\n   | reading\n   | no \\u{1b}[31mforce field\n";

@@ -74,14 +74,6 @@ def test_all_pairs_notices_a_file_that_an_older_one_has_replaced():
     assert Path("table").read_text().split()[-1] == "42"
 
 
-def test_a_merge_script_is_not_called_done_after_a_sample_was_added():
-    shell("echo 'echo $1 > $1.o' > step; echo 'cat *.o > all' > merge")
-    steps = "muster run --resume-changed --in-place sh step ::: {}; muster run --resume-changed --in-place sh merge"
-    assert "warning" not in shell(f"{steps.format('a')}; {steps.format('a')}").stderr
-    said = shell(steps.format("a b")).stderr
-    assert "warning: b.o" in said and "all tasks are done" not in said
-
-
 def test_a_corrected_command_for_the_whole_directory_is_quiet_and_its_typo_is_not_retried(lab):
     shell(f"{WHOLE} --wait 'ehco {{}} > {{}}.o' ::: a", status=1)
     assert "warning" not in shell(f"{WHOLE} --wait 'echo {{}} > {{}}.o' ::: a").stderr

@@ -17,6 +17,7 @@ use muster_study::records::updates::{EncodedChanges, RunUpdate};
 use muster_study::study::{History, MasterTasks, Standings, Study};
 use tokio::time::sleep;
 
+use crate::receive::overlaps::find_overlapped;
 use crate::{Client, FileError};
 
 pub use killed_submits::complete_index;
@@ -61,6 +62,9 @@ pub async fn join_master(client: &Client, study: &mut Study) -> Result<(), Comma
     let mut master = MasterTasks::new(&client.known_numbering(), &index, &study.runs);
     drop(index);
     master.states = client.task_states(&master.tasks()).await?;
+    if study.runs.iter().any(|run| run.start.is_in_place && !run.is_embedded()) {
+        master.overlapped = find_overlapped(client).await;
+    }
     study.join(&master)
 }
 

@@ -24,6 +24,8 @@ pub enum StepWait {
     Ended,
     /// `--after-each @NAME`.
     Each,
+    /// Without an option: each row waits for the rows whose declared outputs it names.
+    Files,
 }
 
 /// Stands for a predecessor that has succeeded without a task at the master.
@@ -35,7 +37,7 @@ impl StepWait {
         let kind = match self {
             StepWait::Succeeded => DependencyKind::Succeeded,
             StepWait::Ended => DependencyKind::Ended,
-            StepWait::Each => {
+            StepWait::Each | StepWait::Files => {
                 let ranges = tasks.chunk_by(|one, next| one.0 + 1 == next.0 && one.0 > 0);
                 let ranges = ranges.map(|range| (range[0], range[range.len() - 1]));
                 return vec![TaskDependency::Each(ranges.collect())];

@@ -155,7 +155,10 @@ impl Study {
         for (index, run) in runs.iter().enumerate() {
             let mut listed = 0;
             let mut has_submitted = false;
-            finder.visit_tries(index, &mut |identity, new: Try| {
+            finder.visit_tries(index, &mut |identity, mut new: Try| {
+                if new.task.is_some_and(|task| master.overlapped.contains(&task)) {
+                    new.state = KnownState::Failed;
+                }
                 let row = study.add_row(identity);
                 let is_listed = row.tries.last().is_some_and(|last| last.run == index);
                 // The list at the start of a record repeats the tasks that were planned later.

@@ -1,21 +1,17 @@
 //! Plans recorded steps again from their commands, and resumes them.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::fmt::Write as _;
 
 use muster_host::output::print_warnings;
-use muster_plan::ensemble::MapSpec;
-use muster_plan::in_place::DirectoryMarker;
 use muster_plan::syntax::Syntax;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::os_text::{local_path, printable};
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{KnownState, OptionChanges, QueueSize};
-use muster_session::run::retry::{
-    complete_selection, fetch_variables, lock_directory, submit_plan,
-};
+use muster_session::run::retry::{complete_selection, lock_directory, submit_plan};
 use muster_session::run::{PlannedStep, Reach, Resume, ResumeNotes, StepRetry, SubmittedRows};
 use muster_session::{Client, FileError};
 use muster_study::decision::{Action, Policy};
@@ -26,16 +22,9 @@ use muster_study::study::Row;
 
 use super::selection::Rows;
 use super::{Retry, print_task_note};
-use crate::args::{RecordedCommand, SubmitArgs, TaskHosts, parse_recorded};
 use crate::output::{PrintStyle, RunPrinter, StreamFormat, print};
 use crate::receive::{People, WaitSelection, Waiter, worse};
-
-/// The command of a step that is retried.
-struct Command {
-    recorded: Box<dyn RecordedCommand>,
-    /// Lets workers recognise the directory of in-place tasks.
-    _marker: Option<DirectoryMarker>,
-}
+use crate::replanner::{Command, Replanner};
 
 impl Retry<'_> {
     /// Retries the selected steps of one directory.
@@ -98,13 +87,7 @@ impl Retry<'_> {
     ) -> Result<Vec<Command>, CommandError> {
         let mut commands = Vec::new();
         let mut refused = BTreeSet::new();
-        let mut runs_by_command = HashMap::<u64, Vec<u64>>::new();
-        for run in &resume.study.runs {
-            let commands = run.start.earlier_steps.commands.iter().chain([&run.start.command]);
-            for command in BTreeSet::from_iter(commands) {
-                runs_by_command.entry(*command).or_default().push(run.number);
-            }
-        }
+        let planner = Replanner::new(self.runtime, self.master, self.parse_run, &resume.study);
         for retry in std::mem::take(steps) {
             let run = &resume.study.runs[resume.study.steps[retry.step].run];
             let subject = resume.study.describe_step(retry.step);
@@ -114,8 +97,7 @@ impl Retry<'_> {
                 continue;
             }
             let is_awaited = matches!(rows, Rows::Run(number) if resume.study.step_of_run(*number) == retry.step);
-            let related_runs = &runs_by_command[&run.start.command];
-            match self.plan_step(resume, &retry, is_awaited, related_runs) {
+            match planner.plan_step(resume, &retry, is_awaited) {
                 Ok(Some(command)) => {
                     commands.push(command);
                     steps.push(retry);
@@ -132,78 +114,6 @@ impl Retry<'_> {
             }
         }
         Ok(commands)
-    }
-
-    /// Returns `None` if the record is not enough to repeat the step here.
-    fn plan_step(
-        &self,
-        resume: &mut Resume,
-        retry: &StepRetry,
-        is_awaited: bool,
-        related_runs: &[u64],
-    ) -> Result<Option<Command>, CommandError> {
-        let index = resume.study.steps[retry.step].run;
-        let run = &resume.study.runs[index];
-        let start = &run.start;
-        let master = self.master.filter(|_| !run.is_embedded());
-        let map = run.files.map.as_deref().map(MapSpec::read);
-        let recorded = match start.words.first().map(String::as_str) {
-            _ if map.as_ref().is_some_and(|map| !map.is_repeatable) => return Ok(None),
-            // Only the command itself writes the files of `--results`.
-            _ if start.has_stream_files && master.is_some() && !is_awaited => return Ok(None),
-            _ if start.dependencies.is_empty() && !start.predecessors.is_empty() => {
-                return Ok(None);
-            }
-            _ if master.is_none() && !run.is_embedded() => return Ok(None),
-            Some("submit") => parse_recorded::<SubmitArgs>(&start.arguments())?,
-            Some("run" | "map") => (self.parse_run)(&start.arguments())?,
-            Some(_) | None => return Ok(None),
-        };
-        let (marker, mut spec) = recorded.to_spec()?;
-        if let Some(map) = map {
-            let hosts = if master.is_some() { TaskHosts::Others } else { TaskHosts::Own };
-            spec = map.to_ensemble(hosts, spec.settings.in_place.take());
-        }
-        let mut variables = start.context.clone();
-        if let Some((client, _)) =
-            master.filter(|_| variables.is_none() && start.job_log.is_empty())
-        {
-            variables = self.runtime.block_on(fetch_variables(client, start))?;
-        }
-        if let Some(variables) = &variables {
-            spec.settings.environment.clone_from(&variables.environment);
-            if !variables.exported.is_absent() {
-                spec.settings.exported.clone_from(&variables.exported);
-            }
-        }
-        spec.is_resumed = true;
-        spec.may_read_stdin = false;
-        spec.related_runs = Some(related_runs.to_vec());
-        spec.recorded_files.clone_from(&run.files.arguments);
-        spec.insert_step_outputs(|name| resume.outputs_of_step(name))?;
-        if master.is_none() {
-            // A local run sizes its workers by the options of the whole command.
-            retry.changes.apply(&mut spec.settings);
-        }
-        let mut plan = recorded.to_plan(&spec, master.map_or("", |(_, name)| name))?;
-        // A record without its argument files cannot repeat a pipe.
-        if plan.ensemble.is_single() != start.is_single && start.has_fingerprints {
-            return Ok(None);
-        }
-        plan.start.words.clone_from(&start.words);
-        plan.start.first_run = Some(start.first_run.unwrap_or(run.number));
-        plan.start.context = variables.or(plan.start.context.take());
-        plan.is_awaited = recorded.is_run() && (is_awaited || master.is_none());
-        if !plan.is_awaited {
-            plan.start.job_log.clear();
-        }
-        resume.repeat_dependencies(index, &mut plan)?;
-        let mut step = resume.match_rows(plan, Some(retry.clone()))?;
-        if let Some((client, _)) = master {
-            self.runtime.block_on(resume.query_master(client, &mut step))?;
-        }
-        resume.add(step)?;
-        Ok(Some(Command { recorded, _marker: marker }))
     }
 
     /// Selects a step's unsuccessful tasks for a retry from the master's copies, unless an input has

@@ -108,7 +108,7 @@ fn describe_failed_count(live: &LiveProject) -> Option<String> {
     }
     let qualifier = if failed == status.phases().failed { "" } else { " that can run again" };
     (failed > 0).then(|| {
-        format!("{failed}{qualifier}; muster status --tasks failed lists them, `muster retry .` in their directory submits them again")
+        format!("{failed}{qualifier}; muster status --tasks failed lists them; in their directory, run `muster retry .`, or their script or workflow again")
     })
 }
 

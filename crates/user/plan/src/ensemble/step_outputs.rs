@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::TaskId;
+use muster_proto::text::script::Redirection;
 use muster_proto::text::shell::quote_line;
 use muster_store::glob::PathPattern;
-use muster_study::dependency::{StepWait, TaskDependency};
+use muster_study::dependency::{FINISHED_ELSEWHERE, StepWait, TaskDependency};
 use muster_study::paths::{normalize, with_directories};
 
 use super::{Ensemble, EnsembleSpec};
@@ -63,22 +64,13 @@ impl Ensemble {
     /// A task waits for the predecessors whose outputs it names. If it names none, it waits for the
     /// predecessor at its own position.
     pub fn pair_with(&self, predecessors: &[(TaskId, Vec<String>)]) -> Vec<TaskDependency> {
-        let mut writers = BTreeMap::new();
-        for (task, outputs) in predecessors {
-            for path in outputs {
-                // `None` stands for a path that several predecessors share.
-                writers
-                    .entry(normalize(path))
-                    .and_modify(|writer| *writer = None)
-                    .or_insert(Some(*task));
-            }
-        }
+        let writers = index_writers(predecessors);
         let by_position = Vec::from_iter(predecessors.iter().map(|(task, _)| *task));
         let mut awaited = Vec::new();
         let mut has_match = false;
         for position in (0..self.task_count()).take_while(|_| !writers.is_empty()) {
             let row = self.sources.row(position).unwrap_or_else(Row::empty);
-            let mut tasks = self.find_writers(&row, &writers);
+            let mut tasks = find_writers(self.words_and_inputs(Some(&row)), &writers);
             has_match |= !tasks.is_empty();
             if tasks.is_empty() {
                 let Some(task) = by_position.get(position as usize) else { break };
@@ -89,44 +81,85 @@ impl Ensemble {
         if !has_match {
             return StepWait::Each.on(&by_position);
         }
-        let list_count = awaited.iter().map(Vec::len).max().unwrap_or(1);
-        let list = |index| {
-            let tasks = awaited.iter().map(|tasks| *tasks.get(index).unwrap_or(&tasks[0]));
-            StepWait::Each.on(&Vec::from_iter(tasks))
-        };
-        (0..list_count).flat_map(list).collect()
+        wait_for_each(&awaited)
     }
 
-    /// Returns the tasks among `writers` whose outputs the command or the inputs of `row` name.
-    fn find_writers(&self, row: &Row, writers: &BTreeMap<String, Option<TaskId>>) -> Vec<TaskId> {
-        let inputs = self.inputs.iter().chain(&self.inputs_in_place);
-        let words = (self.command_pattern.row_words(row).into_iter())
-            .chain(row.values.iter().cloned().map(CommandWord::literal))
-            .chain(
-                inputs
-                    .filter(|input| input.has_placeholders())
-                    .filter_map(|input| input.as_word(row)),
-            );
-        let mut tasks = BTreeSet::new();
-        for word in words {
-            if let Some(wildcard) = &word.pattern {
-                let wildcard = wildcard.trim_start_matches("./");
-                let pattern = PathPattern::new(wildcard);
-                let prefix = wildcard.split(['*', '?', '[']).next().unwrap_or_default();
-                let candidates = writers
-                    .range(prefix.to_owned()..)
-                    .take_while(|(path, _)| path.starts_with(prefix));
-                tasks.extend(
-                    candidates
-                        .filter(|(path, _)| pattern.covers(path))
-                        .filter_map(|(_, task)| *task),
-                );
-            }
-            for path in [word.text.as_str()].into_iter().chain(parts_of(&word.text)).map(normalize)
-            {
-                tasks.extend(with_directories(&path).find_map(|path| *writers.get(path)?));
-            }
-        }
-        tasks.into_iter().collect()
+    /// Makes each task wait for those `predecessors` whose outputs it names. Returns `None` if no task
+    /// names any.
+    pub fn wait_for_named_files(
+        &self,
+        predecessors: &[(TaskId, Vec<String>)],
+    ) -> Option<Vec<TaskDependency>> {
+        let writers = index_writers(predecessors);
+        let find = |row: Option<&Row>| {
+            let read = self.words_and_inputs(row).filter(|word| {
+                word.redirection.is_none_or(|kind| kind == Redirection::Read)
+                    && !self.has_output_named(&word.text)
+            });
+            find_writers(read, &writers)
+        };
+        let shared = find(None);
+        let rows = (0..self.task_count()).map_while(|position| self.sources.row(position));
+        let own = Vec::from_iter(rows.map(|row| find(Some(&row))));
+        (!shared.is_empty() || own.iter().any(|tasks| !tasks.is_empty()))
+            .then(|| [StepWait::Succeeded.on(&shared), wait_for_each(&own)].concat())
     }
+
+    /// Returns the words and the inputs that only `row` has, or else those that all rows share.
+    fn words_and_inputs(&self, row: Option<&Row>) -> impl Iterator<Item = CommandWord> {
+        let inputs = self.inputs.iter().chain(&self.inputs_in_place);
+        let inputs = inputs.filter(move |input| input.has_placeholders() == row.is_some());
+        let values = row.into_iter().flat_map(|row| row.values.iter().cloned());
+        (self.words_of(row).into_iter())
+            .chain(values.map(CommandWord::literal))
+            .chain(inputs.filter_map(move |input| input.as_word(row.unwrap_or(&Row::empty()))))
+    }
+}
+
+/// The task that declares each path, or `None` if several do.
+type Writers = BTreeMap<String, Option<TaskId>>;
+
+fn index_writers(predecessors: &[(TaskId, Vec<String>)]) -> Writers {
+    let mut writers = Writers::new();
+    for (task, outputs) in predecessors {
+        for path in outputs {
+            writers
+                .entry(normalize(path))
+                .and_modify(|writer| *writer = None)
+                .or_insert(Some(*task));
+        }
+    }
+    writers
+}
+
+/// Returns the dependencies by which the nth task waits for all tasks in `awaited[n]`.
+fn wait_for_each(awaited: &[Vec<TaskId>]) -> Vec<TaskDependency> {
+    let list = |index| {
+        let task_of = |tasks: &Vec<TaskId>| {
+            *tasks.get(index).or(tasks.first()).unwrap_or(&FINISHED_ELSEWHERE)
+        };
+        StepWait::Each.on(&Vec::from_iter(awaited.iter().map(task_of)))
+    };
+    (0..awaited.iter().map(Vec::len).max().unwrap_or(0)).flat_map(list).collect()
+}
+
+/// Returns the tasks among `writers` whose outputs `words` name.
+fn find_writers(words: impl Iterator<Item = CommandWord>, writers: &Writers) -> Vec<TaskId> {
+    let mut tasks = BTreeSet::new();
+    for word in words {
+        if let Some(wildcard) = &word.pattern {
+            let wildcard = wildcard.trim_start_matches("./");
+            let pattern = PathPattern::new(wildcard);
+            let prefix = wildcard.split(['*', '?', '[']).next().unwrap_or_default();
+            let candidates =
+                writers.range(prefix.to_owned()..).take_while(|(path, _)| path.starts_with(prefix));
+            tasks.extend(
+                candidates.filter(|(path, _)| pattern.covers(path)).filter_map(|(_, task)| *task),
+            );
+        }
+        for path in [word.text.as_str()].into_iter().chain(parts_of(&word.text)).map(normalize) {
+            tasks.extend(with_directories(&path).find_map(|path| *writers.get(path)?));
+        }
+    }
+    tasks.into_iter().collect()
 }

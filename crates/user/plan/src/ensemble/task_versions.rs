@@ -302,7 +302,7 @@ impl Ensemble {
         position.map(|position| self.sources.row(position).unwrap_or_else(Row::empty))
     }
 
-    fn words_of(&self, row: Option<&Row>) -> Vec<CommandWord> {
+    pub(super) fn words_of(&self, row: Option<&Row>) -> Vec<CommandWord> {
         let pattern = &self.command_pattern;
         row.map_or_else(|| pattern.shared_words(), |row| pattern.row_words(row))
     }

@@ -59,7 +59,7 @@ impl QueueNotes {
         {
             // The summary names the task by the id in `outcome`, not by `number`, because
             // `muster explain` and `muster logs` accept only that id.
-            notes.failures.add(outcome, || {
+            notes.failures.add(outcome, None, || {
                 let mut arguments = Vec::from_iter(command.split('\0').map(str::to_owned));
                 // Show `bash` if it ran the command in place of the default shell.
                 if outcome.is_in_bash(false) {

@@ -43,7 +43,7 @@ struct FailureGroup {
     last_lines: String,
     /// Up to `COMMANDS_SHOWN_MAX` tasks after the first, with their commands. They are shown only
     /// if the list is complete.
-    other_commands: Vec<(TaskId, String)>,
+    other_commands: Vec<(String, String)>,
 }
 
 /// A failure without its per-task details, such as file names, predecessors and measurements.
@@ -70,8 +70,14 @@ impl FailureReports {
         self.shows_sites = true;
     }
 
-    /// Adds a task that has failed or was cancelled. `command` returns its command line.
-    pub fn add(&mut self, outcome: &Outcome, command: impl FnOnce() -> Vec<String>) {
+    /// Adds a task that has failed or was cancelled. `label` names its row, and `command` returns its
+    /// command line.
+    pub fn add(
+        &mut self,
+        outcome: &Outcome,
+        label: Option<&str>,
+        command: impl FnOnce() -> Vec<String>,
+    ) {
         let (cause, last_lines) = match &outcome.kind {
             OutcomeKind::Ran { ran, .. } => match &ran.result {
                 Ok(()) => return,
@@ -82,6 +88,13 @@ impl FailureReports {
             OutcomeKind::GivenUp(failure) => (Cause::of(failure), String::new()),
             OutcomeKind::Cancelled => (Cause::of(&Failure::Cancelled), String::new()),
         };
+        let task = outcome.task;
+        let name = || {
+            label.map_or_else(
+                || task.to_string(),
+                |label| format!("{} ({task})", escape_control(label)),
+            )
+        };
         let compared_lines = compared_lines(outcome, &last_lines);
         let is_equal = |group: &&mut FailureGroup| {
             group.cause == cause && group.compared_lines == compared_lines
@@ -89,15 +102,14 @@ impl FailureReports {
         if let Some(group) = self.groups.iter_mut().find(is_equal) {
             group.tasks.insert(outcome.task);
             if group.other_commands.len() < COMMANDS_SHOWN_MAX {
-                let command = describe_command(&command());
-                group.other_commands.push((outcome.task, command));
+                group.other_commands.push((name(), describe_command(&command())));
             }
         } else if self.groups.len() < GROUPS_MAX {
             self.groups.push(FailureGroup {
                 cause,
                 compared_lines,
                 tasks: TaskSet::from_iter([(outcome.task, outcome.task)]),
-                headline: self.headline(outcome, &command()),
+                headline: self.headline(outcome, &name(), &command()),
                 last_lines,
                 other_commands: Vec::new(),
             });
@@ -138,16 +150,15 @@ impl FailureReports {
         self.groups.iter().map(|group| group.headline.as_str()).collect()
     }
 
-    fn headline(&self, outcome: &Outcome, arguments: &[String]) -> String {
+    fn headline(&self, outcome: &Outcome, name: &str, arguments: &[String]) -> String {
         let lacks_software = matches!(&outcome.kind, OutcomeKind::Ran { ran, .. } if MissingPart::is_software(&ran.stderr.tail));
         let site = if (self.shows_sites || lacks_software) && !outcome.site.is_empty() {
             format!(" at {}", escape_control(&outcome.site))
         } else {
             String::new()
         };
-        let task = outcome.task;
         let status = describe_outcome(outcome);
-        let mut text = format!(" {task}{site} {status}{}\n", describe_command(arguments));
+        let mut text = format!(" {name}{site} {status}{}\n", describe_command(arguments));
         if let OutcomeKind::Ran { ran, .. } = &outcome.kind
             && let Err(Failure::NotStored(..)) = ran.result
             && let Some(output) = ran.outputs.iter().find(|output| output.location.is_at_site())
@@ -322,7 +333,7 @@ mod tests {
         let mut reports = FailureReports::default();
         for (task, (failure, stderr)) in (1..).zip(failures) {
             let command = || vec!["sim".to_owned(), task.to_string()];
-            reports.add(&outcome(task, ran(Err(failure), &stderr), 1), command);
+            reports.add(&outcome(task, ran(Err(failure), &stderr), 1), None, command);
         }
         reports.describe()
     }

@@ -117,6 +117,10 @@ impl<'a> Delivery<'a> {
             let route = &routes[&outcome.task];
             let files = self.places.take_files(id);
             let kept_at = self.unplaced.place_of(id, self.policy.master_use);
+            let place = route.place.filter(|_| !outcome.is_done());
+            // The recorder reports an unreadable record.
+            let found = place.and_then(|place| recorder.records.find_at(place, id).ok()?);
+            let label = found.and_then(|found| found.planned?.label.clone());
             let task = DeliveredTask {
                 outcome,
                 output_dir: &route.dir,
@@ -131,6 +135,7 @@ impl<'a> Delivery<'a> {
                     .map(|(ensemble, position)| EnsembleTask { ensemble, position: *position }),
                 master_record: route.master_record.as_ref(),
                 submit: None,
+                label,
             };
             if let Some(result) = task.conflict() {
                 conflicts.extend(client.identify(id));

@@ -67,6 +67,8 @@ pub struct DeliveredTask<'a> {
     pub master_record: Option<&'a TaskRecord>,
     /// If this computer submitted the task: the first task id and the description of that submit.
     pub submit: Option<(TaskId, &'a SubmitDescription)>,
+    /// The step and the arguments of an unsuccessful row in a named step.
+    pub label: Option<String>,
 }
 
 /// Where a result is kept that could not be written to its destination.

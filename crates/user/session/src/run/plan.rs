@@ -8,7 +8,6 @@ use muster_plan::ensemble::{Ensemble, EnsembleSpec, TaskIdentities};
 use muster_plan::task_options::exported_variables;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
-use muster_proto::text::shell::quote_line;
 use muster_proto::wire::KnownState;
 use muster_study::records::last_submit::LastSubmit;
 use muster_study::records::planned_outputs::{declared_files, owned_files};
@@ -19,7 +18,7 @@ use muster_study::study::Study;
 use super::OnDoneTask;
 use super::adoption::Adoption;
 use super::left_results::{ReadResults, UndeliveredResults};
-use crate::submit::plan_recorder::{plan_outputs, recorded_command};
+use crate::submit::plan_recorder::{label_of, plan_outputs, recorded_command};
 
 /// The ensemble, with the metadata for the run's record.
 #[derive(Debug)]
@@ -174,13 +173,15 @@ impl RunPlan {
 
     /// Names the row at `position` by its step and its arguments.
     pub fn label(&self, position: u64) -> String {
-        let arguments = self.ensemble.arguments_of(position);
         match &self.start.step {
-            None if arguments.is_empty() => recorded_command(&self.ensemble, position),
-            step => {
-                let step = step.as_deref().unwrap_or(self.ensemble.category());
-                format!("{step} {}", quote_line(&arguments)).trim_end().to_owned()
+            None if self.ensemble.arguments_of(position).is_empty() => {
+                recorded_command(&self.ensemble, position)
             }
+            step => label_of(
+                step.as_deref().unwrap_or(self.ensemble.category()),
+                &self.ensemble,
+                position,
+            ),
         }
     }
 

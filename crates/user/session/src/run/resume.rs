@@ -38,12 +38,11 @@ use super::stored_outputs::{CheckedOutputs, check_outputs};
 use super::unrecorded_tasks::{KilledRunTasks, find_open_tasks};
 use super::{RunPlan, end_recorder};
 use crate::Client;
-use crate::receive::overlaps::find_overlapped;
 use crate::studies::join_master;
 
 pub use checkpoints::OutdatedFiles;
 pub use notes::ResumeNotes;
-pub use predecessors::{SubmittedRows, outputs_of_step, tasks_of_step};
+pub use predecessors::{SubmittedRows, outputs_of_step, tasks_of_step, wait_for_files};
 
 /// The steps of one directory that a command brings up to date.
 #[derive(Debug)]
@@ -58,9 +57,6 @@ pub struct Resume {
     planned_by_step: HashMap<usize, usize>,
     /// The slots of the rows of retried steps, by their identities.
     slots: HashMap<u64, usize>,
-    /// Successful in-place tasks of which two attempts ran at the same time. Their files may be
-    /// corrupt, so the tasks count as failed.
-    overlapped: Option<Vec<TaskId>>,
     history: OnceCell<FileHistory>,
     /// The row of each task at the master.
     rows_by_task: OnceCell<HashMap<TaskId, usize>>,
@@ -165,7 +161,6 @@ impl Resume {
             row_facts: Vec::new(),
             planned_by_step: HashMap::new(),
             slots: HashMap::new(),
-            overlapped: None,
             history: OnceCell::new(),
             rows_by_task: OnceCell::new(),
             similar_rows: OnceCell::new(),
@@ -241,9 +236,6 @@ impl Resume {
     ) -> Result<(), CommandError> {
         let RunPlan { ensemble, start, .. } = &step.plan;
         let has_rows = self.rows_of(step).next().is_some();
-        if start.is_in_place && has_rows && self.overlapped.is_none() {
-            self.overlapped = Some(find_overlapped(client).await);
-        }
         if step.retry.is_none() {
             let job_log = start.locate(&start.job_log);
             step.unrecorded = find_open_tasks(client, &start.master, &job_log, ensemble).await?;
@@ -371,6 +363,16 @@ impl Resume {
         }
         self.planned.push(step);
         Ok(())
+    }
+
+    /// Returns the step, the identity and the action of each row of the retried steps.
+    pub fn actions(&self) -> impl Iterator<Item = (usize, u64, Action)> {
+        let rows = self.planned.iter().flat_map(|step| {
+            let index = step.replaced.expect("a retry replaces a step");
+            step.identities.iter().map(move |identity| (index, *identity))
+        });
+        let actions = decide(&self.step_facts, &self.row_facts, self.policy);
+        rows.zip(actions).map(|((step, identity), action)| (step, identity, action))
     }
 
     /// Decides about all rows. Each returned plan has only the rows that run or are adopted.

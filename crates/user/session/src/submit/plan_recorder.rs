@@ -114,6 +114,7 @@ impl PlanRecorder {
                 number,
                 identity: self.identities.of(ensemble, number),
                 definition: self.identities.definition_of(ensemble, number),
+                label: self.start.step.as_ref().map(|step| label_of(step, ensemble, position)),
                 destinations: ensemble.destinations_at(position),
                 files: Some(files),
                 options: Some(options_of(ensemble, options, position)),
@@ -158,6 +159,14 @@ pub(crate) fn plan_outputs(
         ..PlannedTask::default()
     }
 }
+
+/// Names the row at `position` by its step and the beginning of its arguments.
+pub(crate) fn label_of(step: &str, ensemble: &Ensemble, position: u64) -> String {
+    let label = format!("{step} {}", quote_line(&ensemble.arguments_of(position)));
+    label.trim_end().chars().take(LABEL_CHARS_MAX).collect()
+}
+
+const LABEL_CHARS_MAX: usize = 120;
 
 /// Returns the digest of a task's options, given the `shared` digest of the common options.
 pub fn options_of(ensemble: &Ensemble, shared: u64, position: u64) -> u64 {

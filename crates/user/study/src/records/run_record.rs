@@ -346,6 +346,9 @@ pub struct PlannedTask {
     /// identity covers these.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub definition: Option<u64>,
+    /// In a named step, the step's name and the row's arguments.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub label: Option<String>,
     pub command: String,
     /// The output directory.
     #[serde(skip_serializing_if = "String::is_empty")]

@@ -79,7 +79,10 @@ impl Study {
             TaskDependency::Each(_) => None,
         });
         // A named step may also have gained rows.
-        let names = start.awaited_steps.iter().filter(|(_, wait)| *wait != StepWait::Each);
+        let names = start
+            .awaited_steps
+            .iter()
+            .filter(|(_, wait)| matches!(wait, StepWait::Succeeded | StepWait::Ended));
         let steps = names.filter_map(|(name, _)| self.step_named(name));
         let tries = steps.flat_map(|step| self.rows_of_step(step)).map(|row| row.current());
         let by_name = tries.filter(|one| !self.run_of(one).start.depends_on(start));

@@ -91,6 +91,9 @@ pub struct MasterTasks {
     by_run: BTreeMap<u64, Vec<(RunPart, RowRange, Option<FileTime>)>>,
     /// The master's states of [`MasterTasks::tasks`], in order.
     pub states: Vec<StateRange>,
+    /// Successful in-place tasks of which two attempts ran at the same time. Their files may be
+    /// corrupt, so they count as failed.
+    pub overlapped: Vec<TaskId>,
     /// The runs that addressed their master by a name of this master.
     named_runs: BTreeSet<u64>,
 }

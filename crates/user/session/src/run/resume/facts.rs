@@ -74,7 +74,7 @@ impl<'a> Gatherer<'a> {
         let end = end.map(|(run, offset)| self.reader.end(run, offset)).transpose()?;
         facts.is_pending = one.is_some_and(|one| one.is_pending && one.end.is_none());
         facts.state = match one {
-            Some(one) if facts.is_pending || self.step.retry.is_some() => self.state_of(one),
+            Some(one) if facts.is_pending || self.step.retry.is_some() => state_of(one),
             _ if end.is_none() && self.step.unrecorded.matched.contains_key(&position) => {
                 facts.is_pending = true;
                 RowState::Unfinished
@@ -153,18 +153,6 @@ impl<'a> Gatherer<'a> {
         (!has_restarted && !is_forgotten).then_some(outcome)
     }
 
-    fn state_of(&self, one: &Try) -> RowState {
-        let mut overlapped = self.resume.overlapped.iter().flatten();
-        match one.state {
-            KnownState::Open => RowState::Unfinished,
-            KnownState::Done if !overlapped.any(|task| Some(*task) == one.task) => {
-                RowState::Succeeded
-            }
-            KnownState::Done | KnownState::Failed => RowState::Failed,
-            KnownState::Cancelled | KnownState::Forgotten => RowState::Stopped,
-        }
-    }
-
     /// Returns the state of a row that is not pending. An explicit job log decides which tasks have
     /// finished. Another log counts only for rows without a record.
     fn state_by_log(
@@ -184,9 +172,7 @@ impl<'a> Gatherer<'a> {
             // Some outputs have not been written to their destinations yet.
             (Some((_, end)), _) if end.kept.is_some() => RowState::Stopped,
             // The log has only the last task with this command, which may have had other options.
-            (Some((one, _)), _) if !logged.is_explicit || by_log == by_command() => {
-                self.state_of(one)
-            }
+            (Some((one, _)), _) if !logged.is_explicit || by_log == by_command() => state_of(one),
             (_, None) => unfinished,
             (None, _) if row.is_some() && !logged.is_explicit => unfinished,
             // The entry belongs to another row with the same command, or to an outdated attempt.
@@ -298,6 +284,15 @@ impl<'a> Gatherer<'a> {
         let PlannedTask { options, .. } = earlier.planned;
         self.resume.study.run_of(earlier.one).start.fixed_options != Some(fixed)
             && options.is_some_and(|options| options != options_of(ensemble, all, position))
+    }
+}
+
+fn state_of(one: &Try) -> RowState {
+    match one.state {
+        KnownState::Open => RowState::Unfinished,
+        KnownState::Done => RowState::Succeeded,
+        KnownState::Failed => RowState::Failed,
+        KnownState::Cancelled | KnownState::Forgotten => RowState::Stopped,
     }
 }
 

@@ -100,6 +100,36 @@ pub fn tasks_of_step(
     study.rows_of_step(step).map(|row| task_of(row.current())).collect()
 }
 
+/// Makes the rows of a named step wait for the rows of earlier named steps whose declared outputs they
+/// name. Adds these steps to the awaited ones, and returns the dependencies.
+///
+/// # Errors
+/// Fails if a record cannot be read.
+pub fn wait_for_files(study: &Study, plan: &mut RunPlan) -> Result<Vec<TaskDependency>, FileError> {
+    let own = plan.start.step.as_ref().and_then(|name| study.step_named(name));
+    let mut dependencies = Vec::new();
+    let mut reader = EntryReader::default();
+    for step in (0..own.unwrap_or(study.steps.len())).rev() {
+        let start = &study.runs[study.steps[step].run].start;
+        let is_awaited = plan.start.earlier_steps.commands.contains(&start.command);
+        let Some(name) =
+            start.step.as_ref().filter(|_| !is_awaited && !start.depends_on(&plan.start))
+        else {
+            continue;
+        };
+        let mut rows = Vec::new();
+        for row in study.rows_of_step(step) {
+            let task = row.current().task.unwrap_or(FINISHED_ELSEWHERE);
+            rows.push((task, recorded_outputs(study, row, &mut reader)?));
+        }
+        if let Some(found) = plan.ensemble.wait_for_named_files(&rows) {
+            dependencies.extend(found);
+            plan.start.awaited_steps.push((name.clone(), StepWait::Files));
+        }
+    }
+    Ok(dependencies)
+}
+
 fn check_outputs(name: &str, mut outputs: Vec<String>) -> Result<Vec<String>, CommandError> {
     let mut seen = HashSet::new();
     outputs.retain(|path| seen.insert(path.clone()));
@@ -157,7 +187,9 @@ impl Resume {
         let start = &self.study.runs[recorded].start;
         let mut dependencies = Vec::new();
         let mut tasks_by_wait = BTreeMap::<StepWait, Vec<TaskId>>::new();
-        for dependency in &start.dependencies {
+        // A run that waits for files has no predecessors besides named steps.
+        let has_files = start.awaited_steps.iter().any(|(_, wait)| *wait == StepWait::Files);
+        for dependency in start.dependencies.iter().filter(|_| !has_files) {
             let tasks = dependency.ranges().into_iter().flat_map(tasks_of);
             match wait_of(dependency) {
                 // Further lists only add the predecessors whose files the rows name.
@@ -171,10 +203,9 @@ impl Resume {
             }
         }
         for (name, wait) in &start.awaited_steps {
-            if self
-                .study
-                .step_named(name)
-                .is_none_or(|step| !self.planned_by_step.contains_key(&step))
+            let step = self.study.step_named(name);
+            if *wait != StepWait::Files
+                && step.is_none_or(|step| !self.planned_by_step.contains_key(&step))
             {
                 tasks_of_step(&self.study, name, *wait)?;
             }
@@ -189,6 +220,10 @@ impl Resume {
             }
             dependencies.extend(match wait {
                 StepWait::Each => plan.ensemble.pair_with(&self.with_outputs(tasks)?),
+                StepWait::Files => plan
+                    .ensemble
+                    .wait_for_named_files(&self.with_outputs(tasks)?)
+                    .unwrap_or_default(),
                 StepWait::Succeeded | StepWait::Ended => wait.on(&tasks),
             });
         }

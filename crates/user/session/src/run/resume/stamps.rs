@@ -360,9 +360,13 @@ impl<'a> Stamps<'a> {
         earlier: &RecordedTry<'_>,
         facts: &mut RowFacts,
     ) {
-        let Some(end) = earlier.end.as_ref().filter(|_| !earlier.one.is_elsewhere) else {
+        let Some(end) = &earlier.end else {
+            facts.change = self.find_overwritten(position, earlier);
             return;
         };
+        if earlier.one.is_elsewhere {
+            return;
+        }
         for file in &end.touched {
             let writes = self.resume.history().writes.to(&file.path);
             let was_created = writes.iter().any(|write| write.touch == Touch::Written)
@@ -378,6 +382,22 @@ impl<'a> Stamps<'a> {
                 self.check_output(earlier, end, file, facts);
             }
         }
+    }
+
+    /// Returns a change if a later task has written an output of a success that is not downloaded yet.
+    fn find_overwritten(&self, position: u64, earlier: &RecordedTry<'_>) -> Option<Reason> {
+        let redirections = self.ensemble.redirections(position).into_iter();
+        let targets = redirections
+            .filter(|(_, kind)| ![Redirection::Read, Redirection::Append].contains(kind));
+        let mut paths = targets.map(|(path, _)| path).chain(earlier.planned.outputs.clone());
+        let path = paths.find(|path| {
+            self.resume.history().writes.to(path).last().is_some_and(|write| {
+                write.run > earlier.one.run
+                    && write.touch != Touch::Same
+                    && !self.may_overwrite(earlier, write)
+            })
+        });
+        path.map(|path| Reason::Overwritten(path.into()))
     }
 
     fn check_output(
