@@ -340,8 +340,8 @@ class Stories:
         waited = lab.run("muster wait 2")
         assert waited.returncode == 1 and "task 2 may be corrupt" in waited.stderr, waited
         assert lab.must("cat $(find . -name events.jsonl)").count("attempts_overlapped") == 1
-        for retry in ("retry", "retry --run last"):
-            assert "`muster retry 2`" in lab.must(f"muster {retry} 2>&1")
+        assert "`muster retry 2`" in lab.must("muster retry 2>&1")
+        assert "1 failed" in lab.must("muster status .")
         lab.must("muster run --on lab --resume-failed --in-place --array 1-4 sh job {}")
         assert sorted(self.starts()) == list("11122234") and lab.must("cat 2.out") == "begun\nended\n"
 

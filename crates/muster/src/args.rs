@@ -49,7 +49,7 @@ pub use site_grace::SiteGraceArgs;
 pub use submit::SubmitArgs;
 pub use task_selector::{
     BadSelector, TaskSelector, check_last_submit, check_not_reissued, current_directory,
-    describe_tasks, existing_tasks, is_local_study, read_study,
+    describe_tasks, existing_tasks, has_steps, is_local_study, read_study,
 };
 pub use tasks::{NoMarker, TaskArgs};
 pub use unread_input::refuse_unread_input;

@@ -112,6 +112,7 @@ impl<'a> Replanner<'a> {
             plan.start.job_log.clear();
         }
         resume.repeat_dependencies(index, &mut plan)?;
+        resume.link_files(&mut plan, true)?;
         let mut step = resume.match_rows(plan, Some(retry.clone()))?;
         if let Some((client, _)) = master {
             self.runtime.block_on(resume.query_master(client, &mut step))?;

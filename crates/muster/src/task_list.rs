@@ -22,7 +22,9 @@ use muster_study::records::last_submit::LastSubmit;
 use muster_study::running_runs::running_runs;
 use serde_json::json;
 
-use crate::args::{BadSelector, MasterAddressArgs, TaskSelector, check_last_submit, read_study};
+use crate::args::{
+    BadSelector, MasterAddressArgs, TaskSelector, check_last_submit, has_steps, read_study,
+};
 use crate::output::shell_quote;
 
 /// Output format for a task list.
@@ -107,7 +109,15 @@ impl TaskFilter {
     /// Fails if the text is invalid, or if `.`, `last` or `here` matches no submit.
     pub fn parse(text: &str, master: &MasterAddressArgs) -> Result<TaskFilter, CommandError> {
         let name = &master.name()?;
-        let selectors = Selectors::parse(text)?;
+        let mut selectors = Selectors::parse(text)?;
+        // Other directories may have steps with the same names.
+        if !selectors.categories.is_empty()
+            && selectors.tasks == "all"
+            && text.split(',').all(|item| item != "all")
+            && has_steps(&selectors.categories)?
+        {
+            ".".clone_into(&mut selectors.tasks);
+        }
         let selector = TaskSelector::parse_at(&selectors.tasks, master)?;
         // The master of a local run has only that run's tasks, and no index of them.
         let is_own_master = || running_runs().iter().any(|run| run.name == *name && run.is_here);

@@ -9,6 +9,9 @@ pub fn advice(command: &str, option: &str) -> Option<&'static str> {
     if name == "--time" && matches!(command, "run" | "submit" | "retry" | "update") {
         return Some("--time-limit sets the run time limit of each task");
     }
+    if name == "--job-name" && matches!(command, "run" | "submit") {
+        return Some("--step names the tasks");
+    }
     let entry = ADVICE.iter().find(|(names, _)| names.contains(&name));
     entry.map(|(_, advice)| *advice)
 }

@@ -11,7 +11,7 @@ use muster_proto::task::{Dependency, DependencyKind};
 use muster_proto::task_set::{TaskRange, TaskSet, describe_tasks, tasks_of};
 use muster_proto::wire::KnownState;
 use muster_proto::{RelPath, TaskId};
-use muster_session::run::{RunPlan, tasks_of_step, wait_for_files};
+use muster_session::run::{RunPlan, tasks_of_step};
 use muster_session::studies::read_study_of;
 use muster_session::{Client, to_ranges};
 use muster_study::dependency::{StepWait, TaskDependency};
@@ -75,7 +75,17 @@ impl AfterArgs {
         named: Vec<String>,
         master: &MasterAddressArgs,
     ) -> Result<(), CommandError> {
-        if self.is_empty() && named.is_empty() && plan.start.step.is_none() {
+        let selections = [&self.after, &self.after_end];
+        plan.start.follows_files = plan.start.step.is_some()
+            && selections
+                .into_iter()
+                .flatten()
+                .flat_map(|text| text.split(','))
+                .all(|part| part.starts_with('@'))
+            && self.after_each.is_none()
+            && self.after_failure.is_none()
+            && self.input_from.is_empty();
+        if self.is_empty() && named.is_empty() {
             return Ok(());
         }
         let is_local = plan.start.master.is_empty();
@@ -101,10 +111,8 @@ impl AfterArgs {
         if is_local && has_numbers {
             return Err(BadSelector::NoMaster.into());
         }
-        let waits_for_files =
-            plan.start.step.is_some() && !has_numbers && self.after_each.is_none();
         let directory = &plan.start.directory;
-        let study = if awaited.is_empty() && !waits_for_files {
+        let study = if awaited.is_empty() {
             Study::default()
         } else if is_local {
             Study::from_records(directory, Detail::States)?
@@ -113,9 +121,8 @@ impl AfterArgs {
         };
         let mut tasks_by_wait = tasks_of_steps(plan, &awaited, &study)?;
         plan.start.awaited_steps = awaited;
-        let mut dependencies =
-            if waits_for_files { wait_for_files(&study, plan)? } else { Vec::new() };
-        if is_local || self.is_empty() && plan.start.awaited_steps.is_empty() {
+        let mut dependencies = Vec::new();
+        if is_local {
             return Ok(());
         }
         let start = &plan.start;

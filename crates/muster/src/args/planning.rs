@@ -154,6 +154,7 @@ impl PlanningArgs {
                 )]),
             }
         }
+        resume.link_files(&mut step.plan, false)?;
         resume.decide_one(step).map(|step| (step.plan, step.notes))
     }
 

@@ -197,6 +197,23 @@ pub fn is_local_study() -> Result<bool, CommandError> {
     Ok(has_named_step)
 }
 
+/// Returns whether the current directory has steps with all these names.
+///
+/// # Errors
+/// Fails if a record is unreadable.
+pub fn has_steps(names: &[String]) -> Result<bool, CommandError> {
+    let mut missing = names.to_vec();
+    let directory = current_directory();
+    for record in RunIndex::open(&muster_study::dirs::state()?).records_in(&directory).rev() {
+        let step = record?.start.step;
+        missing.retain(|name| Some(name) != step.as_ref());
+        if missing.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Returns the working directory in the form that records use.
 pub fn current_directory() -> String {
     text_of(std::env::current_dir().unwrap_or_default())

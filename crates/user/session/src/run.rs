@@ -57,7 +57,7 @@ pub(crate) use origins::Route;
 pub use plan::RunPlan;
 pub use resume::{
     LoggedEnds, PlannedStep, Reach, Resume, ResumeNotes, StepRetry, SubmittedRows, outputs_of_step,
-    tasks_of_step, wait_for_files,
+    tasks_of_step,
 };
 pub use unplaced::UnplacedResults;
 pub use unstored::{describe_stored_again, store_again};

@@ -24,7 +24,7 @@ pub enum StepWait {
     Ended,
     /// `--after-each @NAME`.
     Each,
-    /// Without an option: each row waits for the rows whose declared outputs it names.
+    /// Without an option: each row waits for the rows whose files it names.
     Files,
 }
 

@@ -75,6 +75,11 @@ impl Writes {
         self.by_path.get(path).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns each path with its changes, in no particular order.
+    pub fn all(&self) -> impl Iterator<Item = (&String, &Vec<Write>)> {
+        self.by_path.iter()
+    }
+
     /// Returns whether the last finished task with this command line succeeded, in whichever row.
     pub fn has_succeeded(&self, command: &str) -> Option<bool> {
         self.success_by_command.get(&short_digest(&command)).copied()

@@ -16,7 +16,8 @@ use muster_study::study::Row;
 
 use super::{Retry, RetryArgs, print_task_note};
 use crate::args::{
-    BadSelector, MasterAddressArgs, TaskSelector, current_directory, existing_tasks, is_local_study,
+    BadSelector, MasterAddressArgs, TaskSelector, current_directory, existing_tasks, has_steps,
+    is_local_study,
 };
 use crate::task_list::TaskFilter;
 
@@ -105,6 +106,10 @@ impl Retry<'_> {
         if selectors.has_properties() && wanted_state.is_none() {
             scope = scope.intersection(&filter.ranges(client).await?.into_iter().collect());
         }
+        if let Some(name) = filter.category().filter(|_| scope.is_empty() && !filter.is_by_state())
+        {
+            return Err(BadSelector::NoCategory { name: name.to_owned() }.into());
+        }
         let scope = scope.difference(&self.save_kept_results(&scope).await?);
         let mut states = client.task_states(&scope).await?;
         states.retain(|entry| wanted_state.is_none_or(|state| entry.state == state));
@@ -189,6 +194,7 @@ impl Retry<'_> {
                 step,
                 reach,
                 changes,
+                remakes_deleted: matches!(rows, Rows::Steps(_)),
                 ..StepRetry::default()
             });
             retry.selected.extend(row.map(|row| row.identity));
@@ -199,12 +205,16 @@ impl Retry<'_> {
                 return Err(BadSelector::NoLast { name, word: ".", origin: "directory" }.into());
             }
             Rows::Study => {
+                // A named step may have no rows at present.
                 let is_named =
-                    |row: &Row| study.runs[study.steps[row.step].run].start.step.is_some();
+                    |step: &usize| study.runs[study.steps[*step].run].start.step.is_some();
                 let open = study
                     .wanted_rows()
-                    .filter(|row| is_named(row) || row.is_stale || row.current().is_unsuccessful());
-                open.for_each(|row| add(row.step, Reach::Whole, None));
+                    .filter(|row| row.is_stale || row.current().is_unsuccessful());
+                let named = (0..study.steps.len()).filter(is_named);
+                named
+                    .chain(open.map(|row| row.step))
+                    .for_each(|step| add(step, Reach::Whole, None));
                 let unlisted = study.runs_with_unlisted().filter(|(run, _)| !run.is_running);
                 unlisted
                     .for_each(|(run, _)| add(study.step_of_run(run.number), Reach::Whole, None));
@@ -272,12 +282,7 @@ fn named_steps(text: &str) -> Result<Option<Vec<String>>, CommandError> {
     let Some(names) = names.collect::<Option<Vec<_>>>() else {
         return Ok(None);
     };
-    let mut recorded = BTreeSet::new();
-    let directory = current_directory();
-    for record in RunIndex::open(&dirs::state()?).records_in(&directory) {
-        recorded.extend(record?.start.step);
-    }
-    Ok(names.iter().all(|name| recorded.contains(name)).then_some(names))
+    Ok(has_steps(&names)?.then_some(names))
 }
 
 const FORGOTTEN: &str =

@@ -40,37 +40,37 @@ impl Retry<'_> {
             self.left_to_master.extend(tasks.ranges());
             return Ok(());
         }
-        let lock = lock_directory(directory)?;
-        let mut resume = self.read_study(directory)?;
+        let lock = lock_directory(directory, || {
+            eprintln!(" waiting for another retry in {}", printable(directory))
+        })?;
+        let mut resume = self.read_study(directory, self.args.keep_outdated)?;
         let selected = self.select_steps(&resume, rows)?;
         let mut remaining = complete_selection(&resume, selected)?;
         let mut is_first_plan = true;
         // A local step changes files at once, so the steps after it are planned again.
         while !remaining.is_empty() {
             let commands = self.plan_steps(&mut resume, &mut remaining, rows)?;
-            let (steps, submitted) = resume.decide()?;
+            let (mut steps, submitted) = resume.decide()?;
             if std::mem::take(&mut is_first_plan) {
                 self.report_plans(&steps, directory, rows)?;
             }
             if self.args.dry_run {
                 return Ok(());
             }
+            // A later plan must not accept what this retry is about to make outdated.
+            steps.iter_mut().try_for_each(|step| step.notes.record_acceptances())?;
             let count = self.run_steps(steps, &commands, submitted, &lock)?;
             remaining.drain(..count);
-            if remaining.is_empty() {
+            if remaining.is_empty() || self.exit == ExitCode::Interrupted {
                 break;
             }
-            resume = self.read_study(directory)?;
+            resume = self.read_study(directory, false)?;
         }
         Ok(())
     }
 
-    fn read_study(&self, directory: &str) -> Result<Resume, CommandError> {
-        let policy = Policy {
-            keeps_outdated: self.args.keep_outdated,
-            keeps_deleted: true,
-            keeps_failures: false,
-        };
+    fn read_study(&self, directory: &str, keeps_outdated: bool) -> Result<Resume, CommandError> {
+        let policy = Policy { keeps_outdated, keeps_deleted: true, keeps_failures: false };
         let mut resume = Resume::read(directory, policy)?;
         if let Some((client, _)) = self.master {
             self.runtime.block_on(resume.join(client))?;
@@ -252,12 +252,14 @@ impl Retry<'_> {
                 step.plan.ensemble_mut().replace_dependencies(Vec::new());
             }
             if step.plan.is_awaited {
-                // The run's own record now keeps other commands from its rows.
-                lock.unlock().ok();
-                result = command
-                    .recorded
-                    .execute(step.plan)
-                    .map(|exit| self.exit = worse(self.exit, exit));
+                // A run at a master may wait for hours. Its record keeps other commands from its rows.
+                if !step.plan.start.master.is_empty() {
+                    lock.unlock().ok();
+                }
+                result = command.recorded.execute(step.plan).map(|exit| {
+                    self.exit =
+                        if exit == ExitCode::Interrupted { exit } else { worse(self.exit, exit) }
+                });
                 break;
             }
             command.recorded.limit_failures(&mut step.plan);

@@ -120,12 +120,13 @@ fn decide_rows(
         }
     }
     let mut decided = HashMap::<usize, Vec<RowStatus>>::new();
-    for (step, identity, action) in resume.actions() {
+    for (step, identity, facts, action) in resume.actions() {
         let row = resume.study.row(identity).filter(|row| row.is_wanted() && row.step == step);
         let status = match (row.map(RowStatus::of), action) {
             (None, Action::Keep) => continue,
             (None, _) => RowStatus::New,
             (Some(RowStatus::Done), Action::Run(_) | Action::Refuse(_)) => RowStatus::Outdated,
+            (Some(RowStatus::Done), _) if facts.deleted.is_some() => RowStatus::Deleted,
             (Some(status), _) => status,
         };
         decided.entry(step).or_default().push(status);
@@ -136,6 +137,7 @@ fn decide_rows(
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum RowStatus {
     Done,
+    Deleted,
     Outdated,
     New,
     Unfinished,
@@ -160,6 +162,7 @@ impl RowStatus {
         match self {
             RowStatus::Done => "done",
             RowStatus::Outdated => "outdated",
+            RowStatus::Deleted => "deleted",
             RowStatus::New => "new",
             RowStatus::Unfinished => "unfinished",
             RowStatus::Failed => "failed",

@@ -16,6 +16,7 @@ use muster_store::FileError;
 use muster_store::glob::{ExcludedPaths, is_tool_directory};
 use muster_study::fingerprint::{self, Listing, join};
 use muster_study::paths::normalize;
+use muster_study::records::output_claims;
 use muster_study::records::run_index::RunIndex;
 use muster_study::records::run_record::{EarlierSteps, RunEntry, RunRecord, RunStart};
 use muster_study::records::snapshots;
@@ -209,8 +210,17 @@ impl Ensemble {
         });
         // The command and the last fingerprint of each created file.
         let mut created = HashMap::<String, (u64, u64)>::new();
-        let runs = spec.related_runs.clone();
-        for run in runs.unwrap_or_else(|| RunIndex::open(&state).runs_of(&start.directory)) {
+        let runs = match &spec.related_runs {
+            Some(runs) => runs.clone(),
+            // The claims lack the runs of earlier releases.
+            None if spec.is_resumed => RunIndex::open(&state).runs_of(&start.directory),
+            None => Vec::from_iter(output_claims::find(
+                &state,
+                start,
+                &&HashSet::from([start.command]),
+            )?),
+        };
+        for run in runs {
             let record = RunRecord::open(&state, run)?;
             let Some(mut record) =
                 record.filter(|record| record.start.directory == start.directory)

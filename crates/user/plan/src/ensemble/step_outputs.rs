@@ -8,6 +8,7 @@ use muster_proto::text::shell::quote_line;
 use muster_store::glob::PathPattern;
 use muster_study::dependency::{FINISHED_ELSEWHERE, StepWait, TaskDependency};
 use muster_study::paths::{normalize, with_directories};
+use muster_study::records::run_record::RunStart;
 
 use super::{Ensemble, EnsembleSpec};
 use crate::arguments::{CommandWord, Row};
@@ -84,25 +85,56 @@ impl Ensemble {
         wait_for_each(&awaited)
     }
 
-    /// Makes each task wait for those `predecessors` whose outputs it names. Returns `None` if no task
-    /// names any.
+    /// Makes each task wait for those rows of one step whose files it names. `predecessors` has these
+    /// rows, and `unnamed` the step's other files, whose readers wait for all rows. Returns `None` if no
+    /// task names any file.
     pub fn wait_for_named_files(
         &self,
         predecessors: &[(TaskId, Vec<String>)],
+        unnamed: Vec<String>,
+        start: &RunStart,
     ) -> Option<Vec<TaskDependency>> {
-        let writers = index_writers(predecessors);
-        let find = |row: Option<&Row>| {
+        let words_of = |row: Option<&Row>| {
             let read = self.words_and_inputs(row).filter(|word| {
                 word.redirection.is_none_or(|kind| kind == Redirection::Read)
                     && !self.has_output_named(&word.text)
             });
-            find_writers(read, &writers)
+            Vec::from_iter(read.map(|word| CommandWord {
+                text: start.recorded_text(&word.text),
+                pattern: word.pattern.as_ref().map(|pattern| start.recorded_text(pattern)),
+                ..word
+            }))
         };
-        let shared = find(None);
-        let rows = (0..self.task_count()).map_while(|position| self.sources.row(position));
-        let own = Vec::from_iter(rows.map(|row| find(Some(&row))));
-        (!shared.is_empty() || own.iter().any(|tasks| !tasks.is_empty()))
-            .then(|| [StepWait::Succeeded.on(&shared), wait_for_each(&own)].concat())
+        // The first list is for the words that all rows share.
+        let find = |find_in: &dyn Fn(Vec<CommandWord>) -> Vec<TaskId>| {
+            let rows = (0..self.task_count()).map_while(|position| self.sources.row(position));
+            let words = [words_of(None)].into_iter().chain(rows.map(|row| words_of(Some(&row))));
+            Some(Vec::from_iter(words.map(find_in)))
+                .filter(|all| all.iter().any(|tasks| !tasks.is_empty()))
+        };
+        let unnamed = index_writers(&[(FINISHED_ELSEWHERE, unnamed)]);
+        if !unnamed.is_empty() && find(&|words| find_writers(words.into_iter(), &unnamed)).is_some()
+        {
+            return Some(
+                StepWait::Succeeded.on(&Vec::from_iter(predecessors.iter().map(|(task, _)| *task))),
+            );
+        }
+        let writers = index_writers(predecessors);
+        let mut awaited = find(&|words| find_writers(words.into_iter(), &writers))
+            .or_else(|| find(&|words| find_writers_below(&words, &writers)))?;
+        let mut shared = awaited.remove(0);
+        // A row that has never run may write a file that a wildcard or a new row needs.
+        let unknown = predecessors.iter().filter(|(_, files)| files.is_empty());
+        let unknown = Vec::from_iter(unknown.map(|(task, _)| *task));
+        if shared.is_empty() {
+            awaited
+                .iter_mut()
+                .filter(|tasks| tasks.is_empty())
+                .for_each(|tasks| tasks.clone_from(&unknown));
+        } else {
+            shared.extend(unknown);
+        }
+        Some([StepWait::Succeeded.on(&shared), wait_for_each(&awaited)].concat())
     }
 
     /// Returns the words and the inputs that only `row` has, or else those that all rows share.
@@ -125,7 +157,7 @@ fn index_writers(predecessors: &[(TaskId, Vec<String>)]) -> Writers {
         for path in outputs {
             writers
                 .entry(normalize(path))
-                .and_modify(|writer| *writer = None)
+                .and_modify(|writer| *writer = writer.filter(|writer| writer == task))
                 .or_insert(Some(*task));
         }
     }
@@ -141,6 +173,18 @@ fn wait_for_each(awaited: &[Vec<TaskId>]) -> Vec<TaskDependency> {
         StepWait::Each.on(&Vec::from_iter(awaited.iter().map(task_of)))
     };
     (0..awaited.iter().map(Vec::len).max().unwrap_or(0)).flat_map(list).collect()
+}
+
+/// Returns the tasks among `writers` that have files in the directories that `words` name.
+fn find_writers_below(words: &[CommandWord], writers: &Writers) -> Vec<TaskId> {
+    let mut tasks = BTreeSet::new();
+    for word in words {
+        let prefix = format!("{}/", normalize(&word.text));
+        let below =
+            writers.range(prefix.clone()..).take_while(|(path, _)| path.starts_with(&prefix));
+        tasks.extend(below.filter_map(|(_, task)| *task));
+    }
+    tasks.into_iter().collect()
 }
 
 /// Returns the tasks among `writers` whose outputs `words` name.

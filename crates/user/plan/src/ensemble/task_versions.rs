@@ -8,13 +8,18 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::env;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::Mutex;
 
 use muster_proto::os_text::local_path;
 use muster_proto::os_text::text_of;
+use muster_proto::sync::Locked as _;
 use muster_proto::task::OutputLocation;
 use muster_proto::text::script::Redirection;
 use muster_store::glob::{ExcludedPaths, PathPattern, is_pattern};
 use muster_study::digest::{short_digest, truncate_digest};
+use muster_study::file_time::FileTime;
 use muster_study::fingerprint;
 use muster_study::fingerprint::{Directories, FileSet, InputState, Listing};
 use muster_study::records::run_record::RunStart;
@@ -71,7 +76,7 @@ impl Fingerprinter {
             }
             let programs = ensemble.programs_in_path().into_iter();
             file_set.programs =
-                programs.map(|(name, path)| (name, fingerprint::of_path(&path))).collect();
+                programs.map(|(name, path)| (name, fingerprint_program(&path))).collect();
         }
         file_set
     }
@@ -351,6 +356,16 @@ impl Ensemble {
         });
         words
     }
+}
+
+/// Fingerprints a program. A retry of thousands of steps reads each program only once.
+fn fingerprint_program(path: &Path) -> u64 {
+    static KNOWN: Mutex<BTreeMap<(u64, u64, FileTime), u64>> = Mutex::new(BTreeMap::new());
+    let Ok(file) = path.metadata() else {
+        return fingerprint::MISSING;
+    };
+    let key = (file.dev(), file.ino(), (file.ctime(), file.ctime_nsec()));
+    *KNOWN.locked().entry(key).or_insert_with(|| fingerprint::of_file(path, &file, None))
 }
 
 /// Whether a path is in a kernel file system, whose contents change constantly.

@@ -12,6 +12,7 @@ mod apply;
 mod checkpoints;
 mod doubts;
 mod facts;
+mod file_links;
 mod notes;
 mod predecessors;
 mod stamps;
@@ -42,7 +43,7 @@ use crate::studies::join_master;
 
 pub use checkpoints::OutdatedFiles;
 pub use notes::ResumeNotes;
-pub use predecessors::{SubmittedRows, outputs_of_step, tasks_of_step, wait_for_files};
+pub use predecessors::{SubmittedRows, outputs_of_step, tasks_of_step};
 
 /// The steps of one directory that a command brings up to date.
 #[derive(Debug)]
@@ -60,6 +61,7 @@ pub struct Resume {
     history: OnceCell<FileHistory>,
     /// The row of each task at the master.
     rows_by_task: OnceCell<HashMap<TaskId, usize>>,
+    written_files: OnceCell<file_links::WrittenFiles>,
     similar_rows: OnceCell<doubts::SimilarRows>,
     /// The files that the planned rows name.
     named_files: HashSet<String>,
@@ -111,6 +113,8 @@ pub struct StepRetry {
     /// The identities of the selected rows.
     pub selected: HashSet<u64>,
     pub reach: Reach,
+    /// Whether deleted outputs are made again, even if no row needs them.
+    pub remakes_deleted: bool,
     /// The options that the retry overrides.
     pub changes: OptionChanges,
 }
@@ -163,6 +167,7 @@ impl Resume {
             slots: HashMap::new(),
             history: OnceCell::new(),
             rows_by_task: OnceCell::new(),
+            written_files: OnceCell::new(),
             similar_rows: OnceCell::new(),
             named_files: HashSet::new(),
         })
@@ -345,9 +350,7 @@ impl Resume {
     /// # Errors
     /// Fails if the plan leaves out an unfinished row of the step that it replaces.
     pub fn add(&mut self, mut step: PlannedStep) -> Result<(), CommandError> {
-        if self.history.get().is_none() {
-            self.history = FileHistory::read(&self.study)?.into();
-        }
+        self.read_history()?;
         self.drop_rows(&mut step)?;
         step.first_slot = self.row_facts.len();
         let gathered = facts::gather(self, &step)?;
@@ -365,14 +368,15 @@ impl Resume {
         Ok(())
     }
 
-    /// Returns the step, the identity and the action of each row of the retried steps.
-    pub fn actions(&self) -> impl Iterator<Item = (usize, u64, Action)> {
+    /// Returns the step, the identity, the facts and the action of each row of the retried steps.
+    pub fn actions(&self) -> impl Iterator<Item = (usize, u64, &RowFacts, Action)> {
         let rows = self.planned.iter().flat_map(|step| {
             let index = step.replaced.expect("a retry replaces a step");
             step.identities.iter().map(move |identity| (index, *identity))
         });
         let actions = decide(&self.step_facts, &self.row_facts, self.policy);
-        rows.zip(actions).map(|((step, identity), action)| (step, identity, action))
+        let decided = self.row_facts.iter().zip(actions);
+        rows.zip(decided).map(|((step, identity), (facts, action))| (step, identity, facts, action))
     }
 
     /// Decides about all rows. Each returned plan has only the rows that run or are adopted.
@@ -380,10 +384,10 @@ impl Resume {
         let mut actions = decide(&self.step_facts, &self.row_facts, self.policy).into_iter();
         let mut steps = std::mem::take(&mut self.planned);
         let mut rows = SubmittedRows::default();
-        for step in &mut steps {
+        for (step, facts) in steps.iter_mut().zip(&self.step_facts) {
             step.actions = actions.by_ref().take(step.identities.len()).collect();
             rows.add_kept(&self.study, step);
-            apply::apply(&self, step)?;
+            apply::apply(&self, step, &facts.predecessors)?;
         }
         Ok((steps, rows))
     }
@@ -392,6 +396,13 @@ impl Resume {
     pub fn decide_one(mut self, step: PlannedStep) -> Result<PlannedStep, CommandError> {
         self.add(step)?;
         Ok(self.decide()?.0.remove(0))
+    }
+
+    fn read_history(&mut self) -> Result<(), CommandError> {
+        if self.history.get().is_none() {
+            self.history = FileHistory::read(&self.study)?.into();
+        }
+        Ok(())
     }
 
     fn history(&self) -> &FileHistory {

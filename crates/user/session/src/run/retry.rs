@@ -7,7 +7,7 @@
 mod at_master;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
+use std::fs::{File, TryLockError};
 
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
@@ -27,17 +27,21 @@ use crate::{Client, FileError};
 
 pub use at_master::{NewNumbers, find_failed_dependents, retry_at_master};
 
-/// Waits until no other retry works on a directory. The lock is held until the file is dropped.
+/// Waits until no other retry works on a directory. Calls `on_wait` if there is one. The lock is
+/// held until the file is dropped.
 ///
 /// # Errors
 /// Fails if the state directory cannot be written.
-pub fn lock_directory(directory: &str) -> Result<File, CommandError> {
+pub fn lock_directory(directory: &str, on_wait: impl FnOnce()) -> Result<File, CommandError> {
     let dir = dirs::state()?.join("records/locks");
     let path = dir.join(format!("{:016x}", short_digest(&directory)));
     let file = dirs::create_private(&dir).and_then(|()| File::create(&path));
     let file = file.map_err(|source| FileError::new(&path, source))?;
     // Ignore errors, because some file systems have no locks.
-    file.lock().ok();
+    if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
+        on_wait();
+        file.lock().ok();
+    }
     Ok(file)
 }
 

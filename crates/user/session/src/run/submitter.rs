@@ -15,6 +15,7 @@ use muster_proto::os_text::local_path;
 use muster_proto::task_set::TaskRange;
 use muster_study::dirs;
 use muster_study::records::last_submit::{LastSubmit, SubmitProgress};
+use muster_study::records::output_claims;
 use muster_study::records::run_record::{RecordWriter, RunEntry};
 use muster_study::records::submitted_tasks::{
     RunPart, SubmitDescription, SubmitRecorder, add_to_run,
@@ -363,6 +364,9 @@ pub(super) fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandE
     start.fixed_options = Some(ensemble.fixed_options_digest());
     start.options = Some(EncodedChanges::of(&ensemble.common_options()));
     let mut record = RecordWriter::create(&dirs::state()?, start)?;
+    let commands =
+        Vec::from_iter(start.earlier_steps.commands.iter().copied().chain([start.command]));
+    output_claims::add(&dirs::state()?, start, record.number, &commands)?;
     // For a very large run, list only the first tasks. That is enough to show other commands that
     // the run is in progress.
     let full_count = Some(ensemble.unsubmitted_count()).filter(|count| *count <= LISTED_TASKS_MAX);

@@ -121,7 +121,9 @@ impl PlanRecorder {
                 arguments: Some(short_digest(&ensemble.arguments_of(position))),
                 ..plan_outputs(ensemble, &self.output_dir, position)
             };
-            claims.extend(owned_files(&self.start, &planned));
+            if !self.start.master.is_empty() {
+                claims.extend(owned_files(&self.start, &planned));
+            }
             entries.push(RunEntry::Planned(planned));
             self.next_position = position + 1;
         }

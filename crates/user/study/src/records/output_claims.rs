@@ -1,5 +1,6 @@
-//! Indexes the runs at masters by the files that their tasks declare, so that a submit finds the
-//! earlier owners of its outputs without reading the directory's records.
+//! Indexes the runs by the files that their tasks declare, so that a submit finds the
+//! earlier owners of its outputs without reading the directory's records. A run also claims its own
+//! command and those that it waits for, by their digests.
 //!
 //! The file `records/claims/DIGEST` belongs to the directory with that digest. Each line has the
 //! number of a run, and the digests of some of its files.
@@ -14,7 +15,7 @@ use crate::lines;
 
 /// Notes that tasks of the run `number` declare `files`.
 pub fn add(state: &Path, start: &RunStart, number: u64, files: &[u64]) -> Result<(), FileError> {
-    if files.is_empty() || start.master.is_empty() {
+    if files.is_empty() {
         return Ok(());
     }
     let path = path_of(state, start);
@@ -29,15 +30,12 @@ pub fn find(
     files: &impl std::ops::Deref<Target = HashSet<u64>>,
 ) -> Result<BTreeSet<u64>, FileError> {
     let mut runs = BTreeSet::new();
-    lines::read(&path_of(state, start), 0, lines::OnDamage::Skip, &mut |_,
-                                                                        (run, claimed): (
-        u64,
-        Vec<u64>,
-    )| {
+    let mut add = |_, (run, claimed): (u64, Vec<u64>)| {
         if claimed.iter().any(|file| files.contains(file)) {
             runs.insert(run);
         }
-    })?;
+    };
+    lines::read(&path_of(state, start), 0, lines::OnDamage::Skip, &mut add)?;
     Ok(runs)
 }
 

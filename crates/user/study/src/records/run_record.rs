@@ -112,6 +112,10 @@ pub struct RunStart {
     /// The named steps that the tasks wait for. Their tasks are among `dependencies`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub awaited_steps: Vec<(String, StepWait)>,
+    /// Whether the rows also wait for the files of other named steps. The run then has no predecessors
+    /// besides `awaited_steps`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub follows_files: bool,
     /// The options that `muster update` can change, as the command gave them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub options: Option<EncodedChanges>,

@@ -7,7 +7,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::task::TaskChanges;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{KnownState, OptionChanges};
-use muster_study::decision::{Action, Reason, RowState, Wish};
+use muster_study::decision::{Action, Predecessors, Reason, RowState, Wish};
 use muster_study::records::recorded_run::EntryReader;
 use muster_study::records::run_record::{Acceptance, Settlement};
 use muster_study::records::submitted_tasks::RunPart;
@@ -20,7 +20,11 @@ use crate::run::adoption::AdoptedTask;
 use crate::run::{OnDoneTask, ReusedTask};
 use crate::submit::plan_recorder::options_of;
 
-pub(super) fn apply(resume: &Resume, step: &mut PlannedStep) -> Result<(), CommandError> {
+pub(super) fn apply(
+    resume: &Resume,
+    step: &mut PlannedStep,
+    common: &Predecessors,
+) -> Result<(), CommandError> {
     let mut applier = Applier {
         resume,
         reader: EntryReader::default(),
@@ -30,6 +34,7 @@ pub(super) fn apply(resume: &Resume, step: &mut PlannedStep) -> Result<(), Comma
         joined_run: None,
         fingerprinter: None,
         running: HashSet::new(),
+        has_failed_predecessor: resume.has_unsuccessful(common),
         step,
     };
     for position in 0..applier.step.identities.len() {
@@ -53,6 +58,8 @@ struct Applier<'a> {
     fingerprinter: Option<Fingerprinter>,
     /// The identities of the rows that run.
     running: HashSet<u64>,
+    /// Whether a predecessor of all rows has not succeeded.
+    has_failed_predecessor: bool,
 }
 
 impl Applier<'_> {
@@ -93,6 +100,9 @@ impl Applier<'_> {
             self.adopt(position, row)
         } else {
             self.skipped.insert(position);
+            if let Some(path) = facts.deleted.as_ref().filter(|_| self.step.retry.is_some()) {
+                self.step.notes.deleted.insert(path.to_string());
+            }
             self.step.notes.left += u64::from(
                 facts.wish == Wish::Follow
                     && matches!(facts.state, RowState::Failed | RowState::Stopped)
@@ -200,8 +210,12 @@ impl Applier<'_> {
         self.step.notes.count_reason(reason);
         self.running.insert(self.step.identities[position as usize]);
         let mut changes = row.and_then(|row| self.inherited_changes(position, row));
+        let has_own_failure = facts.state == RowState::Failed
+            && !self.has_failed_predecessor
+            && !self.resume.has_unsuccessful(&facts.predecessors);
         // A row that only follows its predecessor keeps its options.
-        if let Some(retry) = self.step.retry.as_ref().filter(|_| *reason != Reason::Predecessor)
+        if let Some(retry) =
+            self.step.retry.as_ref().filter(|_| *reason != Reason::Predecessor || has_own_failure)
             && retry.changes != OptionChanges::default()
         {
             changes =
@@ -319,6 +333,12 @@ impl Applier<'_> {
         notes.overwritten = overwritten.map(|(path, _)| path).collect();
         notes.has_blocked_output = step.stored_outputs.has_changed && !resume.policy.keeps_outdated;
         notes.warnings.append(&mut step.stored_outputs.warnings);
+        if let Some((name, path)) = step.plan.start.step.as_ref().zip(notes.deleted.first()) {
+            let more = if notes.deleted.len() > 1 { " and further outputs are" } else { " is" };
+            notes
+                .warnings
+                .push(format!("{path}{more} missing; if you need it, run `muster retry @{name}`"));
+        }
         let plan = &mut step.plan;
         plan.adoption.outdated.extend(step.unrecorded.unmatched.ranges());
         plan.adoption.is_retry = step.retry.is_some();
@@ -389,6 +409,11 @@ impl Applier<'_> {
 }
 
 impl Resume {
+    fn has_unsuccessful(&self, predecessors: &Predecessors) -> bool {
+        let mut states = predecessors.required.iter().map(|slot| self.row_facts[*slot].state);
+        states.any(|state| matches!(state, RowState::Failed | RowState::Stopped))
+    }
+
     /// Forgets the rows that the plan's step no longer has, and cancels the tasks whose results would
     /// overwrite the new ones.
     pub(super) fn drop_rows(&self, step: &mut PlannedStep) -> Result<(), CommandError> {
@@ -401,6 +426,10 @@ impl Resume {
         let mut corrected = TaskSet::default();
         let mut dropped = TaskSet::default();
         for row in &gone {
+            let run = row.unfinished_in_run().map(|run| &study.runs[run]);
+            if let Some(run) = run.filter(|run| run.is_running && row.current().task.is_none()) {
+                return Err(Conflict::Running(run.number).into());
+            }
             let Some(task) = row.current().task.filter(|_| row.current().is_pending) else {
                 continue;
             };

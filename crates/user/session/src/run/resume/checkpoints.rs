@@ -18,7 +18,7 @@ use muster_study::fingerprint::{self, MISSING, Touch, UNCOMPARED};
 use muster_study::records::recorded_run::EntryReader;
 use muster_study::study::{Row, Try};
 
-use super::{FileHistory, PlannedStep, Resume, facts};
+use super::{PlannedStep, Resume, facts};
 use crate::FileError;
 use crate::run::RunPlan;
 use crate::run::adoption::AdoptedTask;
@@ -73,7 +73,7 @@ impl RunPlan {
         let mut resume = Resume::read(&self.start.directory, Policy::default())?;
         let mut step = resume.match_rows(self, None)?;
         step.plan.start.is_resume = false;
-        resume.history = FileHistory::read(&resume.study)?.into();
+        resume.read_history()?;
         for (position, facts) in (0..).zip(facts::gather(&resume, &step)?.rows) {
             if facts.state == RowState::New || facts.change.is_some() {
                 let row = resume.study.row(step.identities[position as usize]);

@@ -108,6 +108,9 @@ impl<'a> Gatherer<'a> {
         if let Some(row) = row.filter(|_| facts.wish == Wish::Update) {
             facts.doubt = self.doubts.about(row, facts.state, &mut self.reader)?;
         }
+        if self.step.retry.as_ref().is_some_and(|retry| retry.remakes_deleted) {
+            facts.change = facts.change.or(facts.deleted.clone().map(Reason::Deleted));
+        }
         match lost_input {
             Some(LostInput { path, is_copy_current: true }) => {
                 self.stamps.notes.lost_inputs.insert(position, path);

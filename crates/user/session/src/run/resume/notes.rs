@@ -46,6 +46,8 @@ pub struct ResumeNotes {
     pub(super) appended: BTreeSet<String>,
     /// A deleted input of each row that a retry leaves to the master, by the row's position.
     pub(super) lost_inputs: BTreeMap<u64, String>,
+    /// The deleted outputs that a retry does not make again.
+    pub(super) deleted: BTreeSet<String>,
     /// Files that changed while in-place tasks ran, and may be inputs or outputs.
     pub(super) unclear: BTreeSet<String>,
     /// Directories in the command that are too large to compare.
@@ -132,9 +134,7 @@ impl ResumeNotes {
             return Ok(format_file_warning(self.overwritten.iter(), &text));
         }
         self.settlements.write()?;
-        for (run, acceptance) in std::mem::take(&mut self.accepted) {
-            RecordWriter::reopen(&dirs::state()?, run)?.add(&[RunEntry::Accepted(acceptance)])?;
-        }
+        self.record_acceptances()?;
         if !self.overwritten.is_empty() {
             let dir = dirs::data()?.join("results").join(format!("{}-edited", wall_ms()));
             for path in self.overwritten.iter().map(local_path).filter(|path| path.is_file()) {
@@ -147,6 +147,17 @@ impl ResumeNotes {
             text += &format!("; your version is kept in {}", dir.display());
         }
         Ok(format_file_warning(self.overwritten.iter(), &text))
+    }
+
+    /// Records the results that `--keep-outdated` has accepted.
+    ///
+    /// # Errors
+    /// Fails if a record cannot be written.
+    pub fn record_acceptances(&mut self) -> Result<(), CommandError> {
+        for (run, acceptance) in std::mem::take(&mut self.accepted) {
+            RecordWriter::reopen(&dirs::state()?, run)?.add(&[RunEntry::Accepted(acceptance)])?;
+        }
+        Ok(())
     }
 
     /// Returns a line for each group of refused rows.
@@ -172,7 +183,7 @@ impl ResumeNotes {
             (&self.too_large, format!("not compared, because the directory has too many files; {declare}")),
             (&self.unnamed, format!("changed or deleted since the tasks ran, and not named by their command; {declare}")),
         ];
-        let edited = "changed outside Muster after the task had written it, so your version is kept; to recompute the file, delete it";
+        let edited = "changed outside Muster after the task had written it, so your version is kept; to recompute the file, delete it and repeat the command, or retry its step by name";
         let files =
             files.iter().filter_map(|(paths, message)| format_file_warning(paths.iter(), message));
         let files = format_file_warning(self.edited.keys(), edited).into_iter().chain(files);

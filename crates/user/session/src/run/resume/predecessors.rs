@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use muster_plan::ensemble::Ensemble;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
-use muster_proto::task::{Dependency, DependencyKind};
+use muster_proto::task::{Dependency, DependencyKind, OutputLocation, WHOLE_DIRECTORY};
 use muster_proto::task_set::tasks_of;
 use muster_proto::wire::KnownState;
+use muster_store::glob::is_pattern;
 use muster_study::decision::{Action, Predecessors, StepFacts};
 use muster_study::dependency::{FINISHED_ELSEWHERE, StepWait, TaskDependency};
 use muster_study::records::planned_outputs::declared_files;
@@ -43,7 +44,12 @@ impl SubmittedRows {
     /// Replaces the provisional ids in a step's dependencies. Returns false if a row that is going to
     /// be submitted waits for a row that could not be submitted.
     pub fn resolve(&self, ensemble: &mut Ensemble) -> bool {
-        let resolve = |task| slot_of(task).map_or(Some(task), |slot| self.0[slot]);
+        let resolve = |task| match slot_of(task) {
+            Some(slot) => self.0[slot],
+            // The rows that need its success are refused.
+            None if task == UNSUCCESSFUL_ELSEWHERE => Some(FINISHED_ELSEWHERE),
+            None => Some(task),
+        };
         let mut resolved = Vec::new();
         for dependency in ensemble.dependencies() {
             let tasks = dependency.ranges().into_iter().flat_map(tasks_of).map(resolve);
@@ -100,43 +106,13 @@ pub fn tasks_of_step(
     study.rows_of_step(step).map(|row| task_of(row.current())).collect()
 }
 
-/// Makes the rows of a named step wait for the rows of earlier named steps whose declared outputs they
-/// name. Adds these steps to the awaited ones, and returns the dependencies.
-///
-/// # Errors
-/// Fails if a record cannot be read.
-pub fn wait_for_files(study: &Study, plan: &mut RunPlan) -> Result<Vec<TaskDependency>, FileError> {
-    let own = plan.start.step.as_ref().and_then(|name| study.step_named(name));
-    let mut dependencies = Vec::new();
-    let mut reader = EntryReader::default();
-    for step in (0..own.unwrap_or(study.steps.len())).rev() {
-        let start = &study.runs[study.steps[step].run].start;
-        let is_awaited = plan.start.earlier_steps.commands.contains(&start.command);
-        let Some(name) =
-            start.step.as_ref().filter(|_| !is_awaited && !start.depends_on(&plan.start))
-        else {
-            continue;
-        };
-        let mut rows = Vec::new();
-        for row in study.rows_of_step(step) {
-            let task = row.current().task.unwrap_or(FINISHED_ELSEWHERE);
-            rows.push((task, recorded_outputs(study, row, &mut reader)?));
-        }
-        if let Some(found) = plan.ensemble.wait_for_named_files(&rows) {
-            dependencies.extend(found);
-            plan.start.awaited_steps.push((name.clone(), StepWait::Files));
-        }
-    }
-    Ok(dependencies)
-}
-
 fn check_outputs(name: &str, mut outputs: Vec<String>) -> Result<Vec<String>, CommandError> {
     let mut seen = HashSet::new();
     outputs.retain(|path| seen.insert(path.clone()));
     if outputs.is_empty() { Err(BadStep::NoOutputs(name.to_owned()).into()) } else { Ok(outputs) }
 }
 
-fn recorded_outputs(
+pub(super) fn recorded_outputs(
     study: &Study,
     row: &Row,
     reader: &mut EntryReader,
@@ -187,9 +163,7 @@ impl Resume {
         let start = &self.study.runs[recorded].start;
         let mut dependencies = Vec::new();
         let mut tasks_by_wait = BTreeMap::<StepWait, Vec<TaskId>>::new();
-        // A run that waits for files has no predecessors besides named steps.
-        let has_files = start.awaited_steps.iter().any(|(_, wait)| *wait == StepWait::Files);
-        for dependency in start.dependencies.iter().filter(|_| !has_files) {
+        for dependency in start.dependencies.iter().filter(|_| !start.follows_files) {
             let tasks = dependency.ranges().into_iter().flat_map(tasks_of);
             match wait_of(dependency) {
                 // Further lists only add the predecessors whose files the rows name.
@@ -202,17 +176,15 @@ impl Resume {
                 ),
             }
         }
-        for (name, wait) in &start.awaited_steps {
-            let step = self.study.step_named(name);
-            if *wait != StepWait::Files
-                && step.is_none_or(|step| !self.planned_by_step.contains_key(&step))
-            {
-                tasks_of_step(&self.study, name, *wait)?;
-            }
+        let awaited = Vec::from_iter(
+            start.awaited_steps.iter().filter(|(_, wait)| *wait != StepWait::Files).cloned(),
+        );
+        for (name, wait) in &awaited {
+            self.study.step_named(name).ok_or_else(|| BadStep::Unknown(name.clone()))?;
             tasks_by_wait.entry(*wait).or_default();
         }
         for (wait, recorded_tasks) in tasks_by_wait {
-            let names = start.awaited_steps.iter().filter(|(_, other)| *other == wait);
+            let names = awaited.iter().filter(|(_, other)| *other == wait);
             let named = Vec::from_iter(names.filter_map(|(name, _)| self.study.step_named(name)));
             let mut tasks = Vec::from_iter(named.iter().flat_map(|step| self.present_tasks(*step)));
             if named.is_empty() || wait != StepWait::Each {
@@ -220,14 +192,11 @@ impl Resume {
             }
             dependencies.extend(match wait {
                 StepWait::Each => plan.ensemble.pair_with(&self.with_outputs(tasks)?),
-                StepWait::Files => plan
-                    .ensemble
-                    .wait_for_named_files(&self.with_outputs(tasks)?)
-                    .unwrap_or_default(),
-                StepWait::Succeeded | StepWait::Ended => wait.on(&tasks),
+                StepWait::Succeeded | StepWait::Ended | StepWait::Files => wait.on(&tasks),
             });
         }
-        plan.start.awaited_steps.clone_from(&start.awaited_steps);
+        plan.start.awaited_steps = awaited;
+        plan.start.follows_files = start.follows_files;
         plan.start.earlier_steps.commands.clone_from(&start.earlier_steps.commands);
         Ok(plan.ensemble_mut().set_dependencies(dependencies)?)
     }
@@ -278,11 +247,7 @@ impl Resume {
         let mut tasks: Vec<TaskId> = match (self.planned_by_step.get(&step), successors.first()) {
             (Some(index), _) => {
                 let identities = self.planned[*index].identities.iter();
-                let task_of = |identity: &u64| match self.slots.get(identity) {
-                    Some(slot) => Some(provisional_task(*slot)),
-                    None => self.task_of_row(study.row(*identity)?),
-                };
-                identities.filter_map(task_of).collect()
+                identities.filter_map(|identity| self.task_of_identity(*identity)).collect()
             }
             // Another command has corrected the whole step.
             (None, Some(&other))
@@ -302,6 +267,13 @@ impl Resume {
         self.row_of(task).map_or(Some(task), |row| self.task_of_row(row))
     }
 
+    pub(super) fn task_of_identity(&self, identity: u64) -> Option<TaskId> {
+        match self.slots.get(&identity) {
+            Some(slot) => Some(provisional_task(*slot)),
+            None => self.task_of_row(self.study.row(identity)?),
+        }
+    }
+
     fn task_of_row(&self, row: &Row) -> Option<TaskId> {
         if let Some(slot) = self.slots.get(&row.identity) {
             return Some(provisional_task(*slot));
@@ -312,7 +284,10 @@ impl Resume {
             None if row.standing == Standing::Gone => None,
             None if row.is_dismissed() && row.current().state != KnownState::Done => None,
             None if self.planned_by_step.contains_key(&row.step) && !row.is_dismissed() => None,
-            None => Some(row.current().task.unwrap_or(FINISHED_ELSEWHERE)),
+            None if row.current().state == KnownState::Done => {
+                Some(row.current().task.unwrap_or(FINISHED_ELSEWHERE))
+            }
+            None => Some(row.current().task.unwrap_or(UNSUCCESSFUL_ELSEWHERE)),
         }
     }
 
@@ -332,7 +307,7 @@ impl Resume {
         tasks.into_iter().map(with_outputs).collect()
     }
 
-    fn step_of_slot(&self, slot: usize) -> &PlannedStep {
+    pub(super) fn step_of_slot(&self, slot: usize) -> &PlannedStep {
         &self.planned[self.planned.partition_point(|step| step.first_slot <= slot) - 1]
     }
 
@@ -375,7 +350,12 @@ impl Resume {
                     dependency.ranges().into_iter().filter_map(|(first, _)| slot_of(first));
                 slots.any(|slot| {
                     let other = &self.step_of_slot(slot).plan;
-                    let is_passed = is_in_place || wait_of(dependency) != Ok(StepWait::Ended);
+                    let outputs = other.ensemble.results_of(0, OutputLocation::Master);
+                    // The master cannot match a wildcard against files that only a pattern declares.
+                    let has_unknown_names = !step.plan.ensemble.wildcards(0).is_empty()
+                        && outputs.iter().any(|name| is_pattern(name) && name != WHOLE_DIRECTORY);
+                    let is_passed = is_in_place
+                        || wait_of(dependency) != Ok(StepWait::Ended) && !has_unknown_names;
                     let is_mixed = other.start.is_in_place != is_in_place || !is_passed;
                     !other.start.master.is_empty()
                         && (other.ensemble.has_outputs() && is_mixed
@@ -408,8 +388,8 @@ impl Resume {
                     (DependencyKind::Ended, Some(slot)) => found.ended.push(slot),
                     (_, Some(slot)) => found.required.push(slot),
                     (_, None) => {
-                        found.has_unsuccessful |=
-                            self.try_of(task).is_some_and(Try::is_unsuccessful)
+                        found.has_unsuccessful |= task == UNSUCCESSFUL_ELSEWHERE
+                            || self.try_of(task).is_some_and(Try::is_unsuccessful)
                     }
                 }
             }
@@ -440,13 +420,13 @@ fn provisional_task(slot: usize) -> TaskId {
     TaskId(FIRST_PROVISIONAL + slot as u64)
 }
 
-fn slot_of(task: TaskId) -> Option<usize> {
+pub(super) fn slot_of(task: TaskId) -> Option<usize> {
     task.0.checked_sub(FIRST_PROVISIONAL).map(|slot| slot as usize)
 }
 
 /// The reason why `{@NAME}` cannot be filled in.
 #[derive(Debug, thiserror::Error)]
-enum BadStep {
+pub(super) enum BadStep {
     #[error("this directory has no step named {0}; submit one with --step {0}")]
     Unknown(String),
     #[error(
@@ -464,6 +444,9 @@ impl Diagnostic for BadStep {
         "MU0311"
     }
 }
+
+/// Stands for a row that has not succeeded, and has no task at the master.
+pub(super) const UNSUCCESSFUL_ELSEWHERE: TaskId = TaskId(FIRST_PROVISIONAL - 2);
 
 /// The first provisional id, which is above all numbers that a master issues.
 const FIRST_PROVISIONAL: u64 = 1 << 63;

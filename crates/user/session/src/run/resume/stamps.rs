@@ -200,6 +200,8 @@ impl<'a> Stamps<'a> {
                 if !self.ensemble.has_output_named(&input.path) {
                     self.notes.too_large.insert(input.path.clone());
                 }
+            } else if old == input.fingerprint && self.was_changed_during(earlier, input) {
+                differences.push(Difference { file: input.clone(), is_new: false });
             } else if old == input.fingerprint || is_deleted_input(input) && old != MISSING {
             } else if let Some(listing) = self.fingerprinter.directories.get(&input.fingerprint) {
                 let old_listing = old_listings.get(&old);
@@ -222,6 +224,19 @@ impl<'a> Stamps<'a> {
             differences.push(Difference { file, is_new: false });
         }
         differences
+    }
+
+    /// Returns whether an in-place task may have read another version of a file that is now as it was.
+    fn was_changed_during(&self, earlier: &RecordedTry<'_>, input: &InputState) -> bool {
+        let run = self.resume.study.run_of(earlier.one);
+        let is_change = |write: &Write| {
+            write.run == earlier.one.run
+                && write.touch == Touch::Changed
+                && write.row.is_none_or(|row| row == earlier.row.identity)
+        };
+        input.is_in_place
+            && self.resume.history().writes.to(&input.path).iter().any(is_change)
+            && run.acceptance(earlier.row.identity, earlier.one.planned).is_none()
     }
 
     /// Returns whether the row would now compute something else without a former input. That holds
@@ -279,8 +294,11 @@ impl<'a> Stamps<'a> {
             return false;
         }
         if *fingerprint == MISSING {
-            // A result may be deleted once it has been used.
-            return writes.is_empty() || self.start.locate(path).exists();
+            // A result may be deleted once it has been used, unless its row is gone too.
+            let is_wanted = |write: &Write| {
+                write.row.and_then(|row| self.resume.study.row(row)).is_none_or(Row::is_wanted)
+            };
+            return !writes.iter().any(is_wanted) || self.start.locate(path).exists();
         }
         let is_created = |write: &Write| write.touch == Touch::Written && self.is_own(write);
         let is_present = |write: &&Write| [*fingerprint, UNCOMPARED].contains(&write.fingerprint);
@@ -292,17 +310,19 @@ impl<'a> Stamps<'a> {
                 && writes.iter().all(|write| write.run < earlier.one.run);
         }
         let earlier_start = &self.resume.study.run_of(earlier.one).start;
-        let is_in_pipeline = |start: &RunStart| {
-            // A sandbox does not get the pending files of an in-place predecessor.
-            earlier_start.depends_on(start) && (earlier_start.is_in_place || !start.is_in_place)
-                || start.depends_on(earlier_start)
+        let is_result = writes.iter().any(|write| write.touch == Touch::Written)
+            || self.resume.history().owners.contains_key(&short_digest(path));
+        let is_in_pipeline = |write: &Write| {
+            let start = &self.resume.study.runs[write.run].start;
+            // A sandbox does not get the pending files of an in-place predecessor. The user may have
+            // changed a file while a later step ran that merely names it.
+            earlier_start.depends_on(start)
+                && write.run <= earlier.one.run
+                && (earlier_start.is_in_place || !start.is_in_place)
+                || start.depends_on(earlier_start) && is_result
         };
-        let runs = &self.resume.study.runs;
         let mut present = writes.iter().filter(is_present);
-        if present
-            .clone()
-            .any(|write| !self.is_own(write) && is_in_pipeline(&runs[write.run].start))
-        {
+        if present.clone().any(|write| !self.is_own(write) && is_in_pipeline(write)) {
             return false;
         }
         let is_program_or_declared = *is_declared && !self.ensemble.is_declared_output(path)

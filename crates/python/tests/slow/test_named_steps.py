@@ -1,0 +1,159 @@
+"""U2: one retry brings a pipeline of named steps up to date, however its steps name each other's files."""
+
+import os
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+from conftest import shell, until
+
+MUSTER = os.environ.get("MUSTER_BIN", "muster")
+UPDATE = "muster retry . && muster wait ."
+
+
+@pytest.mark.parametrize("place", ["", "--in-place"])
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ("'cat in > mid'", "'cat mid > all'"),
+        ("sh make.sh in", "'cat mid > all'"),
+        ("--output 'mid.*' 'cat in > mid.1'", "--output all 'cat mid.1 > all'"),
+        ("--output o/mid 'cat in > o/mid'", "--output all 'grep -rh . o > all'"),
+        ("--output o/mid 'cat in > o/mid'", "--output all 'cd o && cat mid > ../all'"),
+        ("--output o/a 'mkdir -p o/a; cat in > o/a/r'", "--output all 'cat o/*/r > all'"),
+    ],
+)
+def test_a_step_follows_the_step_whose_files_it_reads(lab, place, first, second):
+    shell("mkdir o; echo old > in; echo 'cat $1 > mid' > make.sh")
+    shell(f"muster submit --wait {place} --step one {first} && muster submit --wait {place} --step two {second}")
+
+    shell(f"echo new > in; {UPDATE}")
+
+    assert Path("all").read_text() == "new\n"
+    assert "0 rows to run" in shell("muster retry .").stderr
+
+
+def test_a_wildcard_over_an_output_pattern_waits_for_the_download(lab):
+    shell("echo old > in; echo 'cat mid.* > all' > join; muster submit --wait --step one --output 'mid.*' cp in mid.1")
+    shell("muster submit --wait --step two --input 'mid.*' --output all sh join")
+    assert "must arrive first" in shell("echo new > in; muster retry .", status=1).stderr
+    shell("muster wait .", status=1)
+    shell(UPDATE)
+    assert Path("all").read_text() == "new\n"
+
+
+def test_a_step_follows_an_absolute_path_in_place(lab):
+    shell("echo old > in; muster submit --in-place --step one --output mid cp in mid")
+    shell("muster submit --in-place --step two --output all cp $PWD/mid all; muster wait .")
+    assert shell(f"echo new > in; {UPDATE}; cat all").stdout.endswith("new\n")
+
+
+def test_a_step_follows_a_step_that_was_inserted_before_it(lab):
+    shell("echo old > in; muster submit --wait --step align --output out cp in out")
+    shell("muster submit --step trim --output t cp in t; muster submit --wait --step align --output out cp t out; muster wait .")
+    shell(f"echo new > in; {UPDATE}")
+    assert Path("out").read_text() == "new\n"
+
+
+@pytest.mark.parametrize("first", ["submit --wait", "run"])
+def test_a_step_in_a_project_follows_a_local_step(lab, first):
+    shell(f"echo 1 > in; muster {first} --step prep --output t cp in t; muster submit --wait --step md --output o cp t o")
+    shell(f"echo 2 > in; muster run --step prep --output t cp in t; {UPDATE}")
+    assert Path("o").read_text() == "2\n"
+    shell(f"echo 3 > in; {UPDATE}")
+    assert Path("o").read_text() == "3\n"
+
+
+def test_a_local_step_does_not_read_the_output_of_a_failure():
+    shell("echo 1 > a; echo 1 > b; muster run --step md --output {}.x 'echo part > {}.x; grep 1 {} > {}.x' ::: a b")
+    analyse = "muster run --step ana --output {}.y cp {}.x {}.y ::: a b"
+    shell(analyse)
+
+    assert "refused ana b" in shell("echo 11 > a; echo 2 > b; muster retry .", status=1).stderr
+
+    assert shell("cat a.y b.y").stdout == "11\n1\n"
+    assert "have not succeeded" in shell(analyse, status=1).stderr
+
+
+def test_an_interrupted_retry_starts_no_later_step():
+    shell("echo 1 > in; touch go; echo 'touch began; until [ -e go ]; do sleep 0.02; done; cp $1 mid' > job")
+    shell("muster run --step one sh job in && muster run --step two cp in all && rm go began && echo 2 > in")
+    retry = subprocess.Popen(["env", "--default-signal=INT", MUSTER, "retry", "."])
+    until("the task runs", Path("began").exists)
+    retry.send_signal(signal.SIGINT)
+    assert retry.wait(timeout=240) == 130
+    assert Path("all").read_text() == "1\n"
+
+
+def test_two_local_retries_start_a_row_once(tmp_path):
+    Path("job").write_text(f"echo >> {tmp_path}/starts; cat $1")
+    shell("echo 1 > in; muster run --step one sh job in; echo 2 > in; muster retry . & muster retry . && wait $!")
+    assert (tmp_path / "starts").read_text() == "\n\n"
+
+
+def test_a_corrected_table_is_refused_while_its_local_row_runs():
+    Path("t.csv").write_text("n,v\na,old\n")
+    job = "touch began; until [ -e go ]; do sleep 0.02; done; echo {v} > {n}.x"
+    first = subprocess.Popen([MUSTER, "run", "--in-place", "--step", "md", "--from-csv", "t.csv", "--output", "{n}.x", job])
+    until("the task runs", Path("began").exists)
+    refused = shell("sed -i s/old/new/ t.csv; muster retry .; touch go")
+    assert first.wait(timeout=240) == 0
+    assert "is still working" in refused.stderr
+    assert shell("muster retry .; cat a.x").stdout == "new\n"
+
+
+def test_keep_outdated_still_adds_a_new_row_to_a_local_merge():
+    shell("echo a > list; muster run --step md --output {}.x 'echo {} > {}.x' :::: list")
+    shell("muster run --step sum --output sum 'cat {@md} > sum'")
+    assert shell("echo b >> list; muster retry . --keep-outdated; cat sum").stdout == "a\nb\n"
+
+
+@pytest.mark.parametrize("is_undone", [False, True])
+def test_an_input_that_was_edited_while_steps_ran_in_place_counts(lab, tmp_path, is_undone):
+    gate = f"touch {tmp_path}/began; until [ -e {tmp_path}/go ]; do sleep 0.02; done"
+    Path("job").write_text(f"{gate}; cat $1 > $2" if is_undone else f"cat $1 > $2; {gate}")
+    shell("echo old > in; muster submit --in-place --step a --output {}.1 sh job {} {}.1 ::: in")
+    shell("muster submit --in-place --step b --output {}.2 cp {}.1 {}.2 ::: in")
+    until("the task runs", (tmp_path / "began").exists)
+    shell(f"echo new > in; touch {tmp_path}/go; muster wait .")
+    if is_undone:
+        Path("in").write_text("old\n")
+
+    shell(UPDATE)
+
+    assert Path("in.2").read_text() == Path("in").read_text()
+
+
+def test_a_merge_drops_a_removed_sample_once_its_file_is_deleted(lab):
+    shell("printf 'a\\nb\\n' > list; muster submit --step one --output {}.out 'echo {} > {}.out' :::: list")
+    shell("muster submit --step merge --output all 'cat *.out > all'; muster wait .")
+    shell(f"echo b > list; {UPDATE}; rm a.out; {UPDATE}")
+    assert Path("all").read_text() == "b\n"
+
+
+def test_a_step_returns_after_its_table_was_empty(lab):
+    shell("printf 's\\na\\n' > t.csv; muster submit --wait --step one --from-csv t.csv --output {s}.out 'echo {s} > {s}.out'")
+    shell(f"echo s > t.csv; muster retry .; printf 's\\nb\\n' > t.csv; {UPDATE}")
+    assert Path("b.out").read_text() == "b\n"
+
+
+def test_a_deleted_output_is_shown_and_made_again_by_the_name_of_its_step():
+    shell("muster run --step one --output o 'echo 1 > o'; rm o")
+    assert shell("muster status .").stdout == "one  1 row: 1 deleted\n"
+    assert "`muster retry @one`" in shell("muster retry .").stderr
+    assert shell("muster retry @one; cat o").stdout == "1\n"
+
+
+def test_a_name_selects_the_step_of_this_directory(lab):
+    shell("mkdir a b; for study in a b; do (cd $study; muster submit --step md sleep 600); done")
+    assert shell("cd b; muster cancel @md").stdout == "1\n"
+    assert "1 unfinished" in shell("cd a; muster status .").stdout
+    assert shell("muster cancel all,@md").stdout == "1\n"
+    shell("muster retry @dm", status=2)
+
+
+def test_new_options_reach_a_failure_whose_predecessor_runs_again(lab):
+    shell("echo 1 > in; muster submit --step prep --output t cp in t")
+    shell("muster submit --step md --output o '[ $MUSTER_CORES = 2 ] && cp t o'; muster wait .", status=1)
+    assert shell("echo 2 > in; muster retry . --cores 2 && muster wait .; cat o").stdout.endswith("2\n")
