@@ -37,7 +37,7 @@ pub(super) struct RecordedTry<'a> {
 /// An input of an unsuccessful try that has been deleted.
 pub(super) struct LostInput {
     pub path: String,
-    /// Whether a master has the try, and its other inputs are unchanged.
+    /// Whether a master has the try, which has no predecessors, and whose other inputs are unchanged.
     pub is_copy_current: bool,
 }
 
@@ -134,9 +134,12 @@ impl<'a> Stamps<'a> {
     pub fn find_lost_input(&self, position: u64, earlier: &RecordedTry<'_>) -> Option<LostInput> {
         let shared = self.resume.study.run_of(earlier.one).shared_files(earlier.planned.read_at);
         let sets = earlier.planned.files.iter().chain(shared);
-        let sent = sets
-            .flat_map(|files| files.inputs.values())
-            .filter(|input| !input.is_in_place && !is_variable(input) && !input.path.contains(':'));
+        let sent = sets.flat_map(|files| files.inputs.values()).filter(|input| {
+            !input.is_in_place
+                && !is_variable(input)
+                && !is_deleted_input(input)
+                && !input.path.contains(':')
+        });
         let lost = sent.clone().find(|InputState { path, fingerprint, .. }| {
             *fingerprint != MISSING
                 && !self.start.locate(path).exists()
@@ -147,7 +150,9 @@ impl<'a> Stamps<'a> {
             let present = fingerprint::of_path(&self.start.locate(&input.path));
             ![input.fingerprint, MISSING].contains(&present)
         };
-        let is_copy_current = earlier.one.task.is_some() && !sent.clone().any(has_changed);
+        let is_copy_current = earlier.one.task.is_some()
+            && self.ensemble.dependencies().is_empty()
+            && !sent.clone().any(has_changed);
         Some(LostInput { path: lost.path.clone(), is_copy_current })
     }
 
