@@ -102,7 +102,7 @@ def test_the_whole_directory_survives_a_rerun_and_an_edit(name):
 
     for _ in range(2):
         shell(f"muster run {WHOLE} {job.line}")
-        assert re.fullmatch(r".*all tasks are done.*\n", shell(resume).stderr)
+        assert re.fullmatch(r" 0 rows to run, \d kept\n.*all tasks are done.*\n", shell(resume).stderr)
     job.edit()
     shell(resume)
 

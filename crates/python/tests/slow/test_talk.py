@@ -15,7 +15,7 @@ import pytest
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[3]
 TALK = ROOT / "examples" / "talk"
-UBIQUITIN = ROOT / "examples" / "gomodel" / "data" / "ubiquitin-ca.pdb"
+UBIQUITIN = ROOT / "crates/apps/demo/gomodel/data/ubiquitin-ca.pdb"
 
 #: Starts two workers as a site's user would and then becomes the script, given as a file and its arguments.
 BESIDE = """
