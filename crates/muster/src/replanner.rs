@@ -8,7 +8,7 @@ use muster_plan::in_place::DirectoryMarker;
 use muster_proto::diagnostic::CommandError;
 use muster_session::Client;
 use muster_session::run::retry::fetch_variables;
-use muster_session::run::{Resume, StepRetry};
+use muster_session::run::{LoggedEnds, Resume, StepRetry};
 use muster_study::study::Study;
 
 use crate::args::{ParseRecorded, RecordedCommand, SubmitArgs, TaskHosts, parse_recorded};
@@ -113,7 +113,7 @@ impl<'a> Replanner<'a> {
         }
         resume.repeat_dependencies(index, &mut plan)?;
         resume.link_files(&mut plan, true)?;
-        let mut step = resume.match_rows(plan, Some(retry.clone()))?;
+        let mut step = resume.match_rows(plan, Some(retry.clone()), LoggedEnds::default())?;
         if let Some((client, _)) = master {
             self.runtime.block_on(resume.query_master(client, &mut step))?;
         }

@@ -26,9 +26,24 @@ use user::User;
 
 #[test]
 fn u2_after_status_0_the_files_equal_a_clean_run_in_bash() {
-    let mut seeds = seeds();
+    let seeds = Vec::from_iter(seeds());
+    // A sequence mostly waits for its commands, so several projects work at once.
+    let failed = std::thread::scope(|scope| {
+        let shares = seeds.chunks(seeds.len().div_ceil(PROJECTS));
+        let threads = Vec::from_iter(shares.map(|seeds| scope.spawn(|| failed_seeds(seeds))));
+        Vec::from_iter(
+            threads.into_iter().flat_map(|thread| thread.join().expect("a project starts")),
+        )
+    });
+    assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
+}
+
+const PROJECTS: usize = 4;
+
+fn failed_seeds(seeds: &[u64]) -> Vec<u64> {
+    let mut seeds = seeds.iter().copied();
     let mut failed = Vec::new();
-    while !seeds.is_empty() {
+    while seeds.len() > 0 {
         // A failed sequence may leave tasks behind, so the next sequence gets a new project.
         let fixture = Fixture::new();
         let mut master = Daemon::master(&fixture, "p");
@@ -36,7 +51,7 @@ fn u2_after_status_0_the_files_equal_a_clean_run_in_bash() {
         let _worker = Daemon::worker(&fixture, "w", &address, 4);
         failed.extend(seeds.find(|seed| !passes(&fixture, &address, *seed)));
     }
-    assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
+    failed
 }
 
 /// Plays one sequence in a directory of its own, and prints its story if it fails.

@@ -122,9 +122,8 @@ fn after_each_with_a_shorter_list_takes_files_from_their_producer() {
 
     // By position, the only task follows task `a`. It must still get `b.mid` from task `b`, instead
     // of the old local file.
-    let second_step = fixture.run("submit --after-each last cat {} ::: b.mid", SOON).ended_with(0);
+    fixture.run("submit --after-each last cat {} ::: b.mid", SOON).ended_with(0);
 
-    assert!(second_step.stderr.contains("names 2 tasks, and this step has 1"));
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
     assert_eq!(fixture.run("wait all", SOON).ended_with(0).stdout, "new b\n");
 }

@@ -105,7 +105,10 @@ fn batch_worker_cleans_up_after_a_killed_worker_and_itself() {
     until_true("the files are removed", SOON, || test_data_files(&scratch).is_empty());
     worker.stop();
 
-    assert_eq!(files_below(&scratch), []);
+    // The commands keep what their tasks have printed on the scratch disk too.
+    let mut left = files_below(&scratch);
+    left.retain(|(path, _)| path.parent().is_none_or(|dir| !dir.ends_with("printed")));
+    assert_eq!(left, []);
 }
 
 #[test]

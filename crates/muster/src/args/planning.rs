@@ -118,8 +118,7 @@ impl PlanningArgs {
             keeps_deleted: false,
         };
         let mut resume = Resume::read(&plan.start.directory, policy)?;
-        let mut step = resume.match_rows(plan, None)?;
-        step.logged = logged;
+        let mut step = resume.match_rows(plan, None, logged)?;
         // An empty master name means a local run, which has no existing master to ask.
         if !step.plan.start.master.is_empty() {
             // Contact the master even if all tasks are skipped, because a later `--after last` or

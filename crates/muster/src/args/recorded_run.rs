@@ -56,6 +56,10 @@ pub struct RecordedRunArgs {
 }
 
 impl RecordedRunArgs {
+    pub fn is_given(&self) -> bool {
+        self.run.is_some()
+    }
+
     /// Looks up the tasks that `text` selects in a recorded run, and returns the run's number and
     /// their entries. Returns `None` if the caller should ask a master instead.
     ///

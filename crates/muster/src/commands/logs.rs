@@ -23,12 +23,15 @@ use muster_report::escape::escape_control;
 use muster_session::scratch::{Cleanup, command_scratch};
 use muster_session::{Client, DownloadTarget, FileError, OutcomeStream};
 use muster_study::dirs;
+use muster_study::records::recorded_run::{Detail, EntryReader};
 use muster_study::records::recorded_tasks::RecordedTasks;
 use muster_study::records::run_record::TaskEntry;
+use muster_study::study::{Row, Study};
 use tokio::time::sleep;
 
 use crate::args::{
-    BadSelector, MasterAddressArgs, RECONNECT_TIMEOUT, RecordedRunArgs, existing_tasks,
+    BadSelector, MasterAddressArgs, RECONNECT_TIMEOUT, RecordedRunArgs, current_directory,
+    existing_tasks,
 };
 use crate::output::print_error;
 use crate::runtime::runtime;
@@ -69,7 +72,12 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
     };
     let text = args.selector.join(",");
     let mut missing = MissingOutput::default();
-    let printed = if let Some((run, entries)) = args.run.find(&text, &master)? {
+    let recorded = if args.run.is_given() { None } else { recorded_steps(&text, &master)? };
+    let printed = if let Some(entries) = recorded {
+        entries.iter().try_for_each(|(run, entry)| {
+            missing.add(entry.task, print_recorded(entry.task, &source, *run, entry, 0))
+        })
+    } else if let Some((run, entries)) = args.run.find(&text, &master)? {
         entries.iter().try_for_each(|entry| {
             let task = TaskId(entry.number);
             missing.add(task, print_recorded(task, &source, run, entry, 0))
@@ -98,6 +106,36 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
         print_error(&NoOutput { tasks, why });
     }
     Ok(exit)
+}
+
+/// Returns the run and the outcome of each row that `.` or `@NAME` selects, if a step has run locally or
+/// the project is down. Returns `None` if a row has no recorded outcome.
+fn recorded_steps(
+    text: &str,
+    master: &MasterAddressArgs,
+) -> Result<Option<Vec<(u64, TaskEntry)>>, CommandError> {
+    let names = text.split(',').map(|item| item.strip_prefix('@')).collect::<Option<Vec<_>>>();
+    if names.is_none() && text != "." {
+        return Ok(None);
+    }
+    let study = Study::from_records(&current_directory(), Detail::States)?;
+    let steps = match names {
+        Some(names) => names.iter().map(|name| study.step_named(name)).collect(),
+        None => Some(Vec::from_iter(0..study.steps.len())),
+    };
+    let is_shown = |row: &&Row| row.is_in_project || !study.run_of(row.current()).is_embedded();
+    let rows = steps.into_iter().flatten().flat_map(|step| study.rows_of_step(step));
+    let tries = Vec::from_iter(rows.filter(is_shown).map(Row::current));
+    let is_recorded =
+        master.name().is_err() || tries.iter().any(|one| study.run_of(one).is_embedded());
+    let mut reader = EntryReader::default();
+    let mut entries = Vec::new();
+    for one in tries.into_iter().filter(|_| is_recorded) {
+        let Some(offset) = one.end else { return Ok(None) };
+        let run = study.run_of(one);
+        entries.push((run.number, reader.end(run, offset)?));
+    }
+    Ok(Some(entries).filter(|entries| !entries.is_empty()))
 }
 
 /// Returns the existing tasks that `filter` selects at the master `name`.

@@ -157,3 +157,28 @@ def test_new_options_reach_a_failure_whose_predecessor_runs_again(lab):
     shell("echo 1 > in; muster submit --step prep --output t cp in t")
     shell("muster submit --step md --output o '[ $MUSTER_CORES = 2 ] && cp t o'; muster wait .", status=1)
     assert shell("echo 2 > in; muster retry . --cores 2 && muster wait .; cat o").stdout.endswith("2\n")
+
+
+@pytest.mark.parametrize("update", ["muster retry .", "steps"])
+def test_local_steps_follow_a_change_that_is_undone(update):
+    steps = "muster run --step one --output a 'cat in > a' && muster run --step two --output b 'cat a > b'"
+    shell(f"echo 1 > in; {steps}")
+    for value in "212":
+        assert shell(f"echo {value} > in; {update.replace('steps', steps)}; cat b").stdout == f"{value}\n"
+
+
+def test_a_renamed_step_does_not_return():
+    Path("t.csv").write_text("s\na\n")
+    for name in ("old", "new"):
+        shell(f"muster run --step {name} --from-csv t.csv --output {{s}}.out 'echo {name} > {{s}}.out'")
+    assert shell("echo b >> t.csv; muster retry . --dry-run").stdout == "new b: is new\n"
+
+
+def test_an_unnamed_merge_drops_a_sample_that_a_resume_has_left_out():
+    steps = "muster run --resume --output {.}.out cp {} {.}.out ::: *.in && muster run --resume --output all 'cat *.out > all'"
+    assert shell(f"echo a > a.in; echo b > b.in; {steps}; rm b.in b.out; {steps}; cat all").stdout == "a\n"
+
+
+def test_logs_prints_all_rows_of_local_steps_beside_a_project(lab):
+    shell("muster run --step hi echo hi {} ::: a; muster run --step hi echo hi {} ::: a b; muster run --step end echo end")
+    assert [shell(f"muster logs {selector}").stdout for selector in ("@hi", ".")] == ["hi a\nhi b\n", "hi a\nhi b\nend\n"]

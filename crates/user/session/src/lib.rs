@@ -26,8 +26,7 @@
 //!
 //! - Sending tasks and files: `submit/submit_ensemble.rs`, `connect/client/submits.rs`,
 //!   `connect/client/files.rs` and `connect/client/session.rs`.
-//! - Which tasks a resumed run repeats: `run/resume.rs`, `run/changes.rs` and
-//!   `crates/proto/src/earlier_work.rs`.
+//! - Which tasks a resumed run repeats: `run/resume.rs` and `crates/user/study/src/decision.rs`.
 //! - Waiting for outcomes: `connect/client/outcome_watch.rs`.
 //! - Delivering results: `run/delivery.rs`, `receive/download.rs` and
 //!   `connect/client/write_files.rs`.

@@ -205,9 +205,12 @@ impl Retry<'_> {
                 return Err(BadSelector::NoLast { name, word: ".", origin: "directory" }.into());
             }
             Rows::Study => {
-                // A named step may have no rows at present.
-                let is_named =
-                    |step: &usize| study.runs[study.steps[*step].run].start.step.is_some();
+                // A step stays while its table is empty, but not once all its rows are given up.
+                let is_named = |index: &usize| {
+                    let step = &study.steps[*index];
+                    study.runs[step.run].start.step.is_some()
+                        && (step.rows.is_empty() || study.rows_of_step(*index).next().is_some())
+                };
                 let open = study
                     .wanted_rows()
                     .filter(|row| row.is_stale || row.current().is_unsuccessful());

@@ -177,7 +177,7 @@ impl Retry<'_> {
         self.has_reported = true;
         eprintln!(
             " {}",
-            ResumeNotes::summarize(steps.iter().map(|step| (&step.notes, step.identities.len())))
+            ResumeNotes::summarize(steps.iter().map(|step| (&step.notes, step.row_count as usize)))
         );
         let mut text = String::new();
         for step in steps.iter().filter(|step| !step.notes.reasons.is_empty()) {

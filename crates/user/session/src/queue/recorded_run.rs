@@ -20,7 +20,8 @@ use muster_study::signer::Signer;
 
 use super::notes::print_message;
 use crate::run::{
-    Resume, ResumeNotes, ReusedTask, RunEvent, RunObserver, RunPlan, RunPolicy, Submitter,
+    LoggedEnds, Resume, ResumeNotes, ReusedTask, RunEvent, RunObserver, RunPlan, RunPolicy,
+    Submitter,
 };
 use crate::submit::submit_ensemble::SubmittedPart;
 use crate::{Client, to_ranges};
@@ -97,7 +98,7 @@ impl RunRequest {
         let mut warnings = Vec::new();
         let mut resume_notes = ResumeNotes::default();
         if let Some(mut resume) = resume {
-            let mut step = resume.match_rows(plan, None)?;
+            let mut step = resume.match_rows(plan, None, LoggedEnds::default())?;
             if !step.plan.start.master.is_empty() {
                 resume.join(client).await?;
                 resume.query_master(client, &mut step).await?;

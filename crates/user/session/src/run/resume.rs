@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use muster_host::runtime::{join_blocking, spawn_blocking};
+use muster_plan::ensemble::TaskIdentities;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::logs::task_record::TaskRecord;
@@ -91,6 +92,8 @@ pub struct PlannedStep {
     pub retry: Option<StepRetry>,
     /// The outcomes in the command's job log.
     pub logged: LoggedEnds,
+    /// The number of rows. Those without an entry in `identities` are new.
+    pub row_count: u64,
     /// The identity of the row at each position.
     pub identities: Vec<u64>,
     /// The action for the row at each position, after [`Resume::decide`].
@@ -188,17 +191,18 @@ impl Resume {
         &self,
         mut plan: RunPlan,
         retry: Option<StepRetry>,
+        logged: LoggedEnds,
     ) -> Result<PlannedStep, CommandError> {
         plan.start.is_resume = true;
-        let numbers = 1..=plan.ensemble.task_count();
-        let identities = numbers.map(|number| plan.identities.of(&plan.ensemble, number)).collect();
+        let identities = self.identify_rows(&mut plan, &logged);
         let named = plan.start.step.as_ref().and_then(|name| self.study.step_named(name));
         let step = PlannedStep {
             replaced: retry.as_ref().map(|retry| retry.step).or(named),
+            row_count: plan.ensemble.task_count(),
             plan,
             notes: ResumeNotes::default(),
             retry,
-            logged: LoggedEnds::default(),
+            logged,
             identities,
             actions: Vec::new(),
             first_slot: 0,
@@ -214,6 +218,28 @@ impl Resume {
             }
         }
         Ok(step)
+    }
+
+    /// Returns the identities of a plan's rows. For a huge plan, stops where all further rows are new.
+    fn identify_rows(&self, plan: &mut RunPlan, logged: &LoggedEnds) -> Vec<u64> {
+        let count = plan.ensemble.task_count();
+        let is_huge = count > TaskIdentities::REORDERABLE_TASKS_MAX;
+        let last_logged = logged.ends.keys().last().map_or(0, |position| position + 1);
+        let tries = self.study.rows.iter().take_while(|_| is_huge).flat_map(|row| &row.tries);
+        let last_recorded = tries.filter_map(|one| one.number).max().unwrap_or(0);
+        let mut unmatched = self.study.rows.len();
+        let mut identities = Vec::new();
+        for number in 1..=count {
+            let may_match =
+                unmatched > 0 && number <= last_recorded.max(TaskIdentities::REORDERABLE_TASKS_MAX);
+            if is_huge && !may_match && number > last_logged {
+                break;
+            }
+            let identity = plan.identities.of(&plan.ensemble, number);
+            unmatched -= usize::from(self.study.row(identity).is_some());
+            identities.push(identity);
+        }
+        identities
     }
 
     /// Returns whether the master must be asked, because the records alone do not show what is left

@@ -326,6 +326,10 @@ impl Applier<'_> {
             ..
         } = self;
         let notes = &mut step.notes;
+        let further = step.row_count - step.identities.len() as u64;
+        if further > 0 {
+            *notes.reasons.entry("new").or_default() += further;
+        }
         for run in kept_runs.into_iter().filter(|_| !resume.policy.keeps_outdated) {
             notes.unnamed.extend(resume.changed_unnamed_files(run, &mut reader)?);
         }
@@ -419,6 +423,10 @@ impl Resume {
     pub(super) fn drop_rows(&self, step: &mut PlannedStep) -> Result<(), CommandError> {
         let study = &self.study;
         let planned = HashSet::<u64>::from_iter(step.identities.iter().copied());
+        let resumed = BTreeSet::from_iter(self.rows_of(step).map(|row| row.step));
+        let mut earlier = resumed.iter().flat_map(|step| study.rows_of_step(*step));
+        let leaves_out =
+            step.retry.is_none() && earlier.any(|row| !planned.contains(&row.identity));
         let plan = &mut step.plan;
         let gone = step.replaced.iter().flat_map(|step| study.rows_of_step(*step));
         let gone = Vec::from_iter(gone.filter(|row| !planned.contains(&row.identity)));
@@ -460,7 +468,7 @@ impl Resume {
         }
         step.notes.forgotten = gone.len() as u64;
         plan.adoption.is_redefined =
-            !gone.is_empty() || plan.start.step.is_some() && step.retry.is_none();
+            leaves_out || !gone.is_empty() || plan.start.step.is_some() && step.retry.is_none();
         plan.adoption.outdated = corrected;
         Ok(())
     }

@@ -18,7 +18,7 @@ use muster_study::fingerprint::{self, MISSING, Touch, UNCOMPARED};
 use muster_study::records::recorded_run::EntryReader;
 use muster_study::study::{Row, Try};
 
-use super::{PlannedStep, Resume, facts};
+use super::{LoggedEnds, PlannedStep, Resume, facts};
 use crate::FileError;
 use crate::run::RunPlan;
 use crate::run::adoption::AdoptedTask;
@@ -71,7 +71,7 @@ impl RunPlan {
             return Ok(self);
         }
         let mut resume = Resume::read(&self.start.directory, Policy::default())?;
-        let mut step = resume.match_rows(self, None)?;
+        let mut step = resume.match_rows(self, None, LoggedEnds::default())?;
         step.plan.start.is_resume = false;
         resume.read_history()?;
         for (position, facts) in (0..).zip(facts::gather(&resume, &step)?.rows) {

@@ -183,7 +183,7 @@ impl ResumeNotes {
             (&self.too_large, format!("not compared, because the directory has too many files; {declare}")),
             (&self.unnamed, format!("changed or deleted since the tasks ran, and not named by their command; {declare}")),
         ];
-        let edited = "changed outside Muster after the task had written it, so your version is kept; to recompute the file, delete it and repeat the command, or retry its step by name";
+        let edited = "changed outside Muster after the task had written it, so your version is kept; to recompute the file, first delete it, and then repeat the command or retry its step by name";
         let files =
             files.iter().filter_map(|(paths, message)| format_file_warning(paths.iter(), message));
         let files = format_file_warning(self.edited.keys(), edited).into_iter().chain(files);

@@ -19,6 +19,7 @@ use muster_study::fingerprint::{
     self, FileSet, InputState, MISSING, Touch, TouchedFile, UNCOMPARED,
 };
 use muster_study::paths::with_directories;
+use muster_study::records::recorded_run::RecordedRun;
 use muster_study::records::run_record::{PlannedTask, RunStart, TaskEntry};
 use muster_study::study::{Row, Try};
 use muster_study::writes::Write;
@@ -300,8 +301,19 @@ impl<'a> Stamps<'a> {
         }
         if *fingerprint == MISSING {
             // A result may be deleted once it has been used, unless its row is gone too.
+            let study = &self.resume.study;
             let is_wanted = |write: &Write| {
-                write.row.and_then(|row| self.resume.study.row(row)).is_none_or(Row::is_wanted)
+                write.row.and_then(|row| study.row(row)).is_none_or(|row| {
+                    let run = study.steps[row.step].run;
+                    // A resume takes over the rows of an unnamed command that it still has.
+                    let leaves_out = |later: &RecordedRun| {
+                        later.start.is_resume
+                            && later.start.step.is_none()
+                            && later.start.first_run.is_none()
+                            && later.start.command == study.runs[run].start.command
+                    };
+                    row.is_wanted() && !study.runs[run + 1..].iter().any(leaves_out)
+                })
             };
             return !writes.iter().any(is_wanted) || self.start.locate(path).exists();
         }
@@ -327,7 +339,7 @@ impl<'a> Stamps<'a> {
                 || start.depends_on(earlier_start) && is_result
         };
         let mut present = writes.iter().filter(is_present);
-        if present.clone().any(|write| !self.is_own(write) && is_in_pipeline(write)) {
+        if present.clone().rfind(|write| !self.is_own(write)).is_some_and(is_in_pipeline) {
             return false;
         }
         let is_program_or_declared = *is_declared && !self.ensemble.is_declared_output(path)
