@@ -226,8 +226,6 @@ impl Master {
             self.users.watchers.watch_new_tasks(journal.state(), first);
         }
         self.files.eviction.unpin(journal.state());
-        // A retry also covers the tasks that depend on the requested ones, so the list can be long.
-        // Limit the reply to one batch. The client looks up the remaining dependents itself.
         let tasks = already_retried.into_iter().chain(new_retries).take(BATCH_MAX).collect();
         out.push(send_after(journal.last(), link, Retried { tasks }));
     }

@@ -158,6 +158,9 @@ impl User {
 
     /// Queues a retry of some failed tasks. For variety, multiples of 3 are not retried.
     fn plan_retry(&mut self) {
+        // The outcomes of batch jobs are not delivered, so leave it to the master which have failed.
+        let batch_jobs = self.submits.iter().filter(|range| !self.expected_ranges.contains(range));
+        self.failed.extend(batch_jobs.flat_map(|(first, last)| first.0..=last.0).map(TaskId));
         let tasks: Vec<TaskId> =
             self.failed.iter().copied().filter(|task| task.0 % 3 > 0).collect();
         self.failed.retain(|task| task.0 % 3 == 0);
