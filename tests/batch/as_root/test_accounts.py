@@ -22,6 +22,8 @@ from login_host import FOREMAN, HOMES, LAB, LoginHost
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="creating users and namespaces needs root")
 
+# The failure of a task that exits with status 0, although it could not read a file.
+DENIED = "is confined, and ran without"
 STATE = ".local/state/muster"
 THESIS = f"{HOMES}/alice/thesis"
 DRAFT = "an unpublished draft"
@@ -45,9 +47,9 @@ def run_task(host, user, script, options="--on lab"):
     """Runs a script as one task, and returns its standard output. The script may fail, but it has to run."""
     # The script is a file, because Muster would upload the paths that it finds in a command.
     host.write(user, "study/task", f"echo ran; {script}; true\n")
-    output = host.must(user, f"cd study; muster run {options} --input task bash task")
-    assert output.startswith("ran\n"), output
-    return output.removeprefix("ran\n")
+    done = host.run(user, f"cd study; muster run {options} --input task bash task")
+    assert done.returncode == (DENIED in done.stderr) and done.stdout.startswith("ran\n"), done
+    return done.stdout.removeprefix("ran\n")
 
 
 def holding(name):
@@ -302,13 +304,15 @@ def run_probes(host, user, probes, targets):
     cases = "".join(f"{shlex.quote(name)}) {probe.script} ;;\n" for name, probe in probes.items())
     host.write(user, "study/probe", f'{variables}echo ran\ncase "$1" in\n{cases}esac\ntrue\n')
 
-    outcomes = host.json_lines(user, f"cd study; muster run --on lab --json --input probe bash probe {{}} ::: {shlex.join(probes)}")
+    done = host.run(user, f"cd study; muster run --on lab --json --input probe bash probe {{}} ::: {shlex.join(probes)}")
+    outcomes = [json.loads(line) for line in done.stdout.splitlines()]
+    assert len(outcomes) == len(probes), done
     if "sbatch" in probes:
         until("the submitted job ends", lambda: not host.must("root", "squeue --noheader --name=probe"), 60)
 
     attempts = {}
     for outcome in outcomes:
-        assert outcome["stdout"].startswith("ran\n"), outcome
+        assert outcome["stdout"].startswith("ran\n") and (outcome["ok"] or DENIED in outcome["fate"]), outcome
         (name,) = outcome["arguments"]
         probe = probes[name]
         has_succeeded = host.run("root", variables + probe.effect).returncode == 0 if probe.effect else probe.reveals in outcome["stdout"]
