@@ -401,8 +401,8 @@ fn five_replicas_continue_without_two_and_a_minority_reports_no_quorum() {
         replicas.daemons[other].start();
     });
     // Leave only a minority running. `check_histories` has set the key `healed` to 1.
-    for n in 0..3 {
-        replicas.daemons[n].kill();
+    for daemon in &mut replicas.daemons[..3] {
+        daemon.kill();
     }
     let clock = Clock::start();
     let result = replicas.run("get healed --timeout 4").ended_with(1);
@@ -412,8 +412,8 @@ fn five_replicas_continue_without_two_and_a_minority_reports_no_quorum() {
     assert!(matches!(put.code, Some(1 | 3)), "{put:?}");
     let stale = replicas.run("get healed --stale").ended_with(0);
     assert_eq!(stale.stdout, "1\n", "the last known value is returned on request");
-    for n in 0..3 {
-        replicas.daemons[n].start();
+    for daemon in &mut replicas.daemons[..3] {
+        daemon.start();
     }
     replicas.wait_until_writable();
     assert_replicas_agree(&replicas, 5);

@@ -126,8 +126,8 @@ fn edit(rng: &mut Rng, dir: &Path, rules: &mut Vec<Rule>) -> Option<String> {
         7 => fs::write(dir.join(format!("kill{name}")), "").unwrap(),
         _ => {
             // Put `notes` in the rule's directory. If the rule has none, the caller's write fails.
-            return Some(format!("own{name}/notes"))
-                .filter(|_| rules[index].output_kind == 2)
+            return (rules[index].output_kind == 2)
+                .then(|| format!("own{name}/notes"))
                 .or(Some(format!("d{name}/notes")));
         }
     }

@@ -5,7 +5,7 @@
 //! or batch system. The task therefore also gets a mount namespace that has only the allowed paths.
 //! Where the kernel allows no namespace, the task cannot create Unix sockets instead.
 //!
-//! A slot reuses a prepared [`Restriction`], so that starting a task costs a few system calls.
+//! A slot reuses a prepared `Restriction`, so that starting a task costs a few system calls.
 
 mod landlock_rules;
 mod mounts;

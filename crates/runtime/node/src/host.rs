@@ -1,5 +1,5 @@
 //! Detects what a worker needs to know about its host and its batch job: CPUs, features, disks and
-//! the remaining time. Its cores and memory come from [`muster_host::host`].
+//! the remaining time. Its cores and memory come from [`muster_host::machine`].
 
 mod batch_program;
 mod cpus;

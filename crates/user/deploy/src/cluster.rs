@@ -1,7 +1,7 @@
 //! Brings this host's services and worker pool to the desired state. `muster up` calls this module
 //! directly, and `muster site add` calls it over ssh.
 //!
-//! [`site_plan::SitePlan::new`] first inspects the current state and rejects plans that cannot
+//! `SitePlan::new` first inspects the current state and rejects plans that cannot
 //! work. Then each [`daemon::Daemon`] and the pool are changed only where they differ from the
 //! plan. It is therefore safe to repeat a command, even after an interruption.
 

@@ -19,7 +19,7 @@ pub fn write(path: &Path, value: &impl Serialize) -> Result<(), FileError> {
         .map_err(|source| FileError::new(path, source))
 }
 
-/// Like [`replace`], and makes the file's directory private.
+/// Like `replace`, and makes the file's directory private.
 pub fn write_text(path: &Path, text: &str) -> io::Result<()> {
     path.parent().map(dirs::create_private).transpose()?;
     replace(path, text)
