@@ -21,15 +21,17 @@ pub(super) fn admit(link: Link, context: &LinkContext, owner: Option<&str>) -> O
         // Replication links check for deputies separately, because the owner's rights would let a
         // deputy appoint standbys and other deputies.
         let is_replication = link.kind() == LinkKind::Copies;
-        let is_deputy = context.copies.as_ref().is_some_and(|copies| copies.feed.is_deputy(&link));
-        if is_deputy && !is_replication {
+        let feed = context.copies.as_ref().map(|copies| &copies.feed);
+        if feed.is_some_and(|feed| feed.is_deputy(&link)) && !is_replication {
             let deputy = Peer { role: Role::User, site: DEPUTIES.to_owned(), ..peer.clone() };
             return Some(link.with_peer(deputy));
         }
         if let Some(as_owner) = as_owner {
             return Some(link.with_peer(as_owner));
         }
-        is_deputy || peer.role == Role::Master || link.is_invited_to(&own.name)
+        peer.role == Role::Master
+            || link.is_invited_to(&own.name)
+            || feed.is_some_and(|feed| feed.is_on_standby_host(&link))
     } else {
         // A foreman or worker shows the tasks of all projects to the people who connect to it.
         let is_operator =

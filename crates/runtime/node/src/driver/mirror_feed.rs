@@ -63,6 +63,8 @@ pub(crate) struct FeedState {
     /// Whether the project's owner has revoked the permission of the most recent standby. The
     /// status then does not report that standby as lost.
     pub is_standby_denied: bool,
+    /// The keys of the hosts that may run a standby. Their users may submit tasks.
+    pub standby_hosts: Vec<Digest>,
     /// The keys of the standby hosts whose users may act as the project's owner.
     pub deputies: Vec<Digest>,
     /// Standby hosts that this master could not connect to, with the addresses that it tried.
@@ -128,6 +130,11 @@ impl MirrorFeed {
             && link.host_key().is_some_and(|key| self.lock().deputies.contains(&key))
     }
 
+    /// Returns whether the peer is on one of the `standby_hosts`.
+    pub(crate) fn is_on_standby_host(&self, link: &Link) -> bool {
+        link.host_key().is_some_and(|key| self.lock().standby_hosts.contains(&key))
+    }
+
     /// Creates the feed of a journal whose records up to `last` are durable.
     pub(crate) fn new(last: Lsn) -> MirrorFeed {
         let state = FeedState {
@@ -139,6 +146,7 @@ impl MirrorFeed {
             standby: None,
             last_refused_host: None,
             is_standby_denied: false,
+            standby_hosts: Vec::new(),
             deputies: Vec::new(),
             unreachable_hosts: BTreeMap::new(),
             excluding_sites: BTreeMap::new(),

@@ -126,7 +126,6 @@ impl Link {
     pub fn is_invited_to(&self, project: &str) -> bool {
         !self.is_limited_to_projects()
             || self.membership.projects.iter().any(|name| name == project)
-            || self.host_key().is_some_and(|key| self.trusted.is_standby(key, project))
     }
 
     /// Returns the invited person whose host runs the master at the other end. Returns `None` for a

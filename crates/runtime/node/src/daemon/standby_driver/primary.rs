@@ -176,6 +176,7 @@ impl PrimaryTasks {
             .map_err(|source| DaemonError::State { path: dir.clone(), source })?;
         let (events, event_receiver) = mpsc::channel(EVENTS_MAX);
         let feed = Arc::new(MirrorFeed::new(setup.last_record));
+        feed.lock().standby_hosts.clone_from(&settings.standby_hosts);
         feed.lock().deputies.clone_from(&settings.deputies);
         let context = Arc::new(PrimaryContext {
             feed: Arc::clone(&feed),

@@ -266,7 +266,10 @@ impl Connection {
             }
             if new != current {
                 settings::save(&context.dir, &new).map_err(|_| CopyRefusal::Disk)?;
-                context.feed.change(|feed| feed.deputies.clone_from(&new.deputies));
+                context.feed.change(|feed| {
+                    feed.standby_hosts.clone_from(&new.standby_hosts);
+                    feed.deputies.clone_from(&new.deputies);
+                });
                 *context.settings() = new.clone();
             }
             Ok(Reply::StandbyHosts(new.standby_hosts))
