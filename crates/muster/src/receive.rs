@@ -29,7 +29,7 @@ use crate::output::{PrintStyle, RunPrinter, StreamFormat, Streams, print_note};
 use crate::runtime::Interrupt;
 
 use scopes::WaitForAll;
-use selection::Scope;
+use selection::{Scope, find_pending};
 
 pub use selection::{People, WaitSelection, note_results_of_others, warn_of_tasks_outside_retry};
 pub use verdict::worse;
@@ -64,6 +64,7 @@ impl<'a> Waiter<'a> {
         let policy = RunPolicy {
             output_dir: args.output_dir.clone(),
             lists_successes: args.json,
+            receives_results: people.is_some(),
             ..RunPolicy::default()
         };
         let format = if args.json { StreamFormat::Json } else { StreamFormat::Plain };
@@ -195,6 +196,7 @@ impl<'a> Waiter<'a> {
         new_tasks_tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // `submit --wait --max-fails` knows its own limit, and reports it in the summary.
         let mut must_explain_cancellation = self.failures_max == u64::MAX;
+        let mut incarnation = self.client.known_numbering().incarnation;
         run.wait_for(tasks).await?;
         loop {
             while !run.is_complete() {
@@ -213,9 +215,17 @@ impl<'a> Waiter<'a> {
             if let Some(all) = &mut all {
                 run.wait_for(&all.add_new_tasks().await?).await?;
             }
-            if run.is_complete() {
+            if !run.is_complete() {
+                continue;
+            }
+            let present = self.client.known_numbering().incarnation;
+            if std::mem::replace(&mut incarnation, present) == present {
                 return Ok(());
             }
+            // A master that was restored from a backup runs received tasks again, and later tasks
+            // read their new outputs.
+            let received = run.received().difference(&run.report().unplaced.tasks);
+            run.wait_again(&find_pending(self.client, &received, People::Everyone).await?).await?;
         }
     }
 }

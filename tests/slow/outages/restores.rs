@@ -48,6 +48,38 @@ fn repeated_restores_never_return_an_old_tasks_result() {
 }
 
 #[test]
+fn m10_a_wait_across_a_restore_downloads_the_results_that_later_tasks_have_read() {
+    for selector in ["1-3", ".", "all"] {
+        let fixture = Fixture::new();
+        let mut master = Daemon::master(&fixture, "p");
+        let gate = fixture.path("gate");
+        let held = format!("until test -e {}; do sleep 0.05; done", gate.display());
+        submit(&fixture, "--sandbox --output a 'echo $SRANDOM > a'");
+        submit(&fixture, "--sandbox --after 1 --output b cp a b");
+        submit(&fixture, &format!("--sandbox --after 1 --output c '{held}; cp a c'"));
+        back_up(&fixture, &mut master);
+        let mut worker = Daemon::worker(&fixture, "w", &master.address(), 2);
+        let wait = Running::start(fixture.muster(format!("wait --project p {selector}")));
+        let read = |name: &str| fs::read_to_string(fixture.work().join(name)).ok();
+        until_true("two results are delivered", LONG, || {
+            let status = fixture.run("status --project p --json", SOON).ended_with(0).json();
+            status["tasks"]["delivered"] == 2
+        });
+        let first = read("a");
+        worker.kill();
+
+        let mut master = restore(&fixture, master, "--take-over");
+        fs::write(&gate, "").expect("the gate opens");
+        let _worker = Daemon::worker(&fixture, "fresh", &master.address(), 2);
+        wait.finish(LONG).ended_with(0);
+
+        assert_ne!(read("a"), first, "{selector}");
+        assert_eq!([read("b"), read("c")], [read("a"), read("a")], "{selector}");
+        assert_eq!(read("a.t1"), None, "{selector}");
+    }
+}
+
+#[test]
 fn commands_report_the_tasks_that_a_restore_has_lost() {
     for option in ["--take-over", ""] {
         let fixture = Fixture::new();

@@ -315,8 +315,6 @@ impl RunPrinter {
 
 impl RunObserver for RunPrinter {
     fn observe(&mut self, event: RunEvent<'_>) -> Result<(), CommandError> {
-        // `Diverged` means that a restored master has a different result than it delivered before.
-        self.has_error |= matches!(event, RunEvent::Diverged(_)) && self.style == PrintStyle::Wait;
         match event {
             RunEvent::Note(note) => {
                 self.progress.clear();

@@ -38,10 +38,12 @@ use muster_plan::ensemble::Ensemble;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
 use muster_proto::wire::StatusReply;
+use muster_study::dirs;
 use muster_study::records::recorded_tasks::RecordedTasks;
 use tokio::sync::{mpsc, watch};
 
 use crate::places::{ResultNotes, ResultPlaces};
+use crate::studies::complete_index;
 use crate::submit::submit_ensemble::{SUBMITTED_PARTS_MAX, SubmittedPart};
 use crate::submit::task_rows::TaskRows;
 use crate::{Client, MasterUse, OutcomeWatch, WatchedOutcomes};
@@ -73,6 +75,8 @@ pub struct RunPolicy {
     pub is_windowed: bool,
     /// Whether new tasks are recorded. `muster exec` does not record its tasks.
     pub is_recorded: bool,
+    /// False for a command that only submits, and so need not read the index of earlier tasks.
+    pub receives_results: bool,
     /// The `--output-dir` of `muster wait`, which overrides the directories given at submission.
     pub output_dir: Option<PathBuf>,
     /// Whether the command lists successful tasks as well as failed tasks, and so needs their
@@ -115,6 +119,7 @@ impl Default for RunPolicy {
             master_use: MasterUse::Shared,
             is_windowed: false,
             is_recorded: true,
+            receives_results: true,
             output_dir: None,
             lists_successes: false,
             has_own_sender: false,
@@ -196,21 +201,16 @@ impl<'a> Run<'a> {
         places: ResultPlaces,
         streams_dir: PathBuf,
     ) -> Result<Run<'a>, CommandError> {
-        if policy.master_use == MasterUse::Shared {
-            // Add the tasks of interrupted submits to the local index. The client thereby also
-            // learns the master's id, which `Delivery::new` needs.
-            crate::studies::complete_index(client).await?;
-        }
+        let master = client.master_id();
+        let records = match (policy.master_use, policy.receives_results) {
+            (MasterUse::Shared, true) => RecordedTasks::with_index(complete_index(client).await?)?,
+            (MasterUse::Shared, false) => RecordedTasks::without_index(dirs::state()?, master),
+            (MasterUse::Exclusive, _) => RecordedTasks::open(master)?,
+        };
         Ok(Run {
             client,
             watch: OutcomeWatch::new(client, policy.master_use),
-            delivery: Delivery::new(
-                client,
-                policy,
-                places,
-                RecordedTasks::open(client.master_id())?,
-                streams_dir,
-            ),
+            delivery: Delivery::new(client, policy, places, records, streams_dir),
             submitter: None,
             sending: Sending::default(),
             accepted_batches: None,
@@ -272,6 +272,15 @@ impl<'a> Run<'a> {
     pub async fn wait_for(&mut self, tasks: &TaskSet) -> Result<(), CommandError> {
         self.watch.add(tasks.ranges());
         self.delivery.register_origins(tasks).await
+    }
+
+    /// Waits again for tasks whose results the run has received. Call this once the run is complete.
+    pub async fn wait_again(&mut self, tasks: &TaskSet) -> Result<(), CommandError> {
+        debug_assert!(self.is_complete());
+        // Only the records still describe these tasks, and the scan has them read again.
+        self.submitter = None;
+        self.delivery.scan_directories().await;
+        self.wait_for(tasks).await
     }
 
     /// Makes results from other directories go to those directories, and not to the current one.

@@ -243,7 +243,7 @@ impl Client {
             count => format!(" and {}", counted(count, "other task")),
         };
         Some(format!(
-            "the master was restored and has run {first}{others} again; the new outputs differ from the outputs that you downloaded, and later tasks have read the new outputs"
+            "the master was restored and has run {first}{others} again with other results, which `muster wait` downloads"
         ))
     }
 

@@ -16,7 +16,7 @@ pub(super) struct OutcomeDigests(Mutex<Digests>);
 
 #[derive(Debug, Default)]
 struct Digests {
-    /// A digest of each recent task's outputs. Tasks without outputs are omitted.
+    /// A digest of each recent task's outputs. Successes without outputs are omitted.
     by_task: BTreeMap<TaskId, u64>,
     /// The tasks whose outputs have changed since the last call to `take_changed`.
     changed: TaskSet,
@@ -25,26 +25,29 @@ struct Digests {
 }
 
 impl OutcomeDigests {
-    /// Records a received outcome, and marks its task as changed if an earlier outcome had
-    /// different outputs.
-    pub fn add(&self, outcome: &Outcome) {
-        let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
-            return;
+    /// Records a received outcome. Returns whether it differs from an earlier outcome of its task.
+    pub fn add(&self, outcome: &Outcome) -> bool {
+        let outputs = match &outcome.kind {
+            OutcomeKind::Ran { ran, .. } => &ran.outputs[..],
+            OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => &[],
         };
-        let outputs = ran.outputs.iter().filter(|output| output.is_written_file());
+        let outputs = outputs.iter().filter(|output| output.is_written_file());
         let outputs = Vec::from_iter(outputs.map(|output| (&output.name, output.file.digest)));
-        if outputs.is_empty() {
-            return;
+        if outputs.is_empty() && outcome.is_done() {
+            return false;
         }
-        let digest = short_digest(&outputs);
+        let digest = short_digest(&(outcome.is_done(), outputs));
         let mut digests = self.0.locked();
-        if digests.by_task.insert(outcome.task, digest).is_some_and(|previous| previous != digest) {
+        let has_changed =
+            digests.by_task.insert(outcome.task, digest).is_some_and(|previous| previous != digest);
+        if has_changed {
             digests.changed.insert(outcome.task);
             digests.diverged.insert(outcome.task);
         }
         if digests.by_task.len() > DIGESTS_MAX {
             digests.by_task.pop_first();
         }
+        has_changed
     }
 
     /// Removes and returns the tasks that were redelivered with different outputs.

@@ -76,7 +76,7 @@ impl<'a> OutcomeWatch<'a> {
         watch
     }
 
-    /// Adds tasks to the watch. They must not have been reported already.
+    /// Adds tasks to the watch.
     pub fn add(&mut self, tasks: impl IntoIterator<Item = TaskRange>) {
         for range in tasks {
             self.awaited.insert_range(range);
@@ -188,10 +188,10 @@ impl<'a> OutcomeWatch<'a> {
             self.awaited.remove(outcome.task)
         };
         let new_outcomes = outcomes.extract_if(.., is_new).collect();
-        // Keep the outcomes that are not awaited yet. This is unnecessary on a shared master, which
-        // resends them with the next subscription.
-        if self.master_use == MasterUse::Exclusive {
-            self.early_outcomes.extend(outcomes);
+        match self.master_use {
+            MasterUse::Exclusive => self.early_outcomes.extend(outcomes),
+            // The master keeps the other outcomes, and they must not block those that are awaited.
+            MasterUse::Shared => self.needs_resubscribe |= !outcomes.is_empty(),
         }
         WatchedOutcomes { outcomes: new_outcomes, ..WatchedOutcomes::default() }
     }

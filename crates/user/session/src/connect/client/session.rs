@@ -577,7 +577,11 @@ impl Session {
         let was_empty = outcomes.outcomes.is_empty();
         outcomes.outcomes.retain(|outcome| {
             let task = outcome.task;
-            self.outcome_digests.add(outcome);
+            // The user does not have the new result of a task that a restored master has run again.
+            if self.outcome_digests.add(outcome) {
+                self.delivered.remove(task);
+                watch.seen.remove(task);
+            }
             if self.delivered.contains(task) {
                 already_delivered.push(task);
                 return false;
