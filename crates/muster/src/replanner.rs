@@ -4,11 +4,12 @@ use std::collections::{BTreeSet, HashMap};
 
 use muster_host::runtime::Runtime;
 use muster_plan::ensemble::MapSpec;
-use muster_plan::in_place::DirectoryMarker;
+use muster_plan::in_place::{DirectoryMarker, umask};
 use muster_proto::diagnostic::CommandError;
 use muster_session::Client;
 use muster_session::run::retry::fetch_variables;
 use muster_session::run::{LoggedEnds, Resume, StepRetry};
+use muster_study::records::run_record::RunStart;
 use muster_study::study::Study;
 
 use crate::args::{ParseRecorded, RecordedCommand, SubmitArgs, TaskHosts, parse_recorded};
@@ -19,7 +20,10 @@ pub struct Replanner<'a> {
     /// The connection and the master's name.
     master: Option<(&'a Client, &'a str)>,
     parse_run: ParseRecorded,
-    /// The numbers of the runs that have a command, or wait for it.
+    /// The start of all new runs.
+    now: RunStart,
+    umask: u16,
+    /// The numbers of the runs with results that have a command, or wait for it.
     runs_by_command: HashMap<u64, Vec<u64>>,
     /// Whether a project's steps are planned without its master. Such plans cannot be submitted.
     pub is_offline: bool,
@@ -40,13 +44,21 @@ impl<'a> Replanner<'a> {
         study: &Study,
     ) -> Replanner<'a> {
         let mut runs_by_command = HashMap::<u64, Vec<u64>>::new();
-        for run in &study.runs {
+        for run in study.runs.iter().filter(|run| run.ended_ms > 0) {
             let commands = run.start.earlier_steps.commands.iter().chain([&run.start.command]);
             for command in BTreeSet::from_iter(commands) {
                 runs_by_command.entry(*command).or_default().push(run.number);
             }
         }
-        Replanner { runtime, master, parse_run, runs_by_command, is_offline: false }
+        Replanner {
+            runtime,
+            master,
+            parse_run,
+            now: RunStart::now(),
+            umask: umask(),
+            runs_by_command,
+            is_offline: false,
+        }
     }
 
     /// Adds a step to `resume`. Returns `None` if the record is not enough to repeat the step here.
@@ -92,14 +104,19 @@ impl<'a> Replanner<'a> {
         }
         spec.is_resumed = true;
         spec.may_read_stdin = false;
-        spec.related_runs = self.runs_by_command.get(&start.command).cloned();
+        spec.related_runs =
+            Some(self.runs_by_command.get(&start.command).cloned().unwrap_or_default());
+        if spec.settings.in_place.is_none() {
+            spec.settings.umask = Some(self.umask);
+        }
         spec.recorded_files.clone_from(&run.files.arguments);
         spec.insert_step_outputs(|name| resume.outputs_of_step(name))?;
         if master.is_none() {
             // A local run sizes its workers by the options of the whole command.
             retry.changes.apply(&mut spec.settings);
         }
-        let mut plan = recorded.to_plan(&spec, master.map_or(&start.master, |(_, name)| name))?;
+        let name = master.map_or(start.master.clone(), |(_, name)| name.to_owned());
+        let mut plan = recorded.to_plan(&spec, RunStart { master: name, ..self.now.clone() })?;
         // A record without its argument files cannot repeat a pipe.
         if plan.ensemble.is_single() != start.is_single && start.has_fingerprints {
             return Ok(None);

@@ -39,6 +39,8 @@ fn u2_after_status_0_the_files_equal_a_clean_run_in_bash() {
 }
 
 const PROJECTS: usize = 4;
+/// Commands read the index of all earlier submits, so a project is not used for ever.
+const SEQUENCES_PER_PROJECT: usize = 10;
 
 fn failed_seeds(seeds: &[u64]) -> Vec<u64> {
     let mut seeds = seeds.iter().copied();
@@ -49,7 +51,8 @@ fn failed_seeds(seeds: &[u64]) -> Vec<u64> {
         let mut master = Daemon::master(&fixture, "p");
         let address = master.address();
         let _worker = Daemon::worker(&fixture, "w", &address, 4);
-        failed.extend(seeds.find(|seed| !passes(&fixture, &address, *seed)));
+        let mut share = seeds.by_ref().take(SEQUENCES_PER_PROJECT);
+        failed.extend(share.find(|seed| !passes(&fixture, &address, *seed)));
     }
     failed
 }

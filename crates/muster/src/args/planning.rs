@@ -13,6 +13,7 @@ use muster_plan::ensemble::{EnsembleSpec, InputFiles};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_session::Client;
 use muster_session::run::{LoggedEnds, Resume, ResumeNotes, RunPlan, outputs_of_step};
+use muster_session::studies::complete_index;
 use muster_study::decision::Policy;
 use muster_study::records::recorded_run::Detail;
 use muster_study::records::recorded_tasks::RecordedTasks;
@@ -99,7 +100,7 @@ impl PlanningArgs {
         plan.ensemble_mut().find_saved_files()?;
         if !plan.ensemble.dependencies().is_empty() {
             master.with_client(async |client| {
-                let mut records = RecordedTasks::open(client.numbering().await?.master)?;
+                let mut records = RecordedTasks::with_index(complete_index(client).await?)?;
                 plan.ensemble_mut().find_passed_files(&client.known_numbering(), &mut records)
             })?;
         }

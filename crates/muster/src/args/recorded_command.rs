@@ -11,6 +11,7 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::os_text::local_path;
 use muster_session::FileError;
 use muster_session::run::RunPlan;
+use muster_study::records::run_record::RunStart;
 
 use super::ReceiveArgs;
 
@@ -18,8 +19,8 @@ use super::ReceiveArgs;
 pub trait RecordedCommand {
     /// Describes the tasks. Also returns the marker of the directory, if they run in place.
     fn to_spec(&self) -> Result<(Option<DirectoryMarker>, EnsembleSpec), CommandError>;
-    /// Plans the tasks of `spec` for the master with this name. An empty name means a local run.
-    fn to_plan(&self, spec: &EnsembleSpec, master: &str) -> Result<RunPlan, CommandError>;
+    /// Plans the tasks of `spec` for the run that `start` begins.
+    fn to_plan(&self, spec: &EnsembleSpec, start: RunStart) -> Result<RunPlan, CommandError>;
     /// Makes the master apply `--max-fails` to the tasks of `plan`.
     fn limit_failures(&self, plan: &mut RunPlan);
     /// Returns whether the command is a `muster run`, which can [`execute`](Self::execute) a plan.

@@ -60,9 +60,8 @@ impl RecordedCommand for SubmitArgs {
         Ok((marker, EnsembleSpec { result_paths: vec![output_dir], ..spec }))
     }
 
-    fn to_plan(&self, spec: &EnsembleSpec, master: &str) -> Result<RunPlan, CommandError> {
-        let mut plan =
-            RunPlan::new(spec, RunStart { master: master.to_owned(), ..RunStart::now(None) })?;
+    fn to_plan(&self, spec: &EnsembleSpec, start: RunStart) -> Result<RunPlan, CommandError> {
+        let mut plan = RunPlan::new(spec, start)?;
         plan.has_output_dir = self.receive.output_dir.is_some();
         if let Some(command) = self.on_done.as_ref().filter(|_| plan.ensemble.task_count() > 0) {
             plan.add_on_done(command);

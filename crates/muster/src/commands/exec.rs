@@ -165,7 +165,7 @@ impl ExecArgs {
         spec: &EnsembleSpec,
         scratch: &Scratch,
     ) -> Result<u8, CommandError> {
-        let run_plan = RunPlan::new(spec, RunStart::now(None))?;
+        let run_plan = RunPlan::new(spec, RunStart::now())?;
         print_warnings(run_plan.ensemble.take_warnings());
         let mut interrupt = Interrupt::listen()?;
         if self.is_remote() {

@@ -166,6 +166,9 @@ impl Retry<'_> {
         let mut affected = TaskSet::of(self.retried.keys().copied());
         affected.extend(tasks.ranges());
         let mut all = find_failed_dependents(client, &affected).await?;
+        if all.is_empty() && tasks.is_empty() {
+            return Ok(());
+        }
         let mut standings = Standings::default();
         load_standings(&mut standings, client, &all, History::Whole).await?;
         all = all.difference(&standings.obsolete()).difference(&self.new_tasks);
@@ -215,9 +218,12 @@ impl Retry<'_> {
 
     /// Saves the outputs among `scope` that an earlier command could not write, here or at a site.
     /// Returns their tasks, which need not run again.
-    async fn save_kept_results(&mut self, scope: &TaskSet) -> Result<TaskSet, CommandError> {
+    async fn save_kept_results(
+        &mut self,
+        index: &SubmittedTasks,
+        scope: &TaskSet,
+    ) -> Result<TaskSet, CommandError> {
         let (client, _) = self.master.expect("the tasks are at a master");
-        let index = SubmittedTasks::read(client.master_id())?;
         let unplaced = index.unplaced(&client.known_numbering(), scope);
         let unplaced = TaskSet::from_iter(unplaced.iter().flat_map(|(tasks, _)| tasks.ranges()));
         if unplaced.is_empty() || self.args.dry_run {
@@ -255,11 +261,11 @@ impl Retry<'_> {
             return Ok(());
         }
         let ranges = self.new_tasks.ranges().collect();
-        LastSubmit { ranges, ..LastSubmit::of(&RunStart::now(None), name) }
+        LastSubmit { ranges, ..LastSubmit::of(&RunStart::now(), name) }
             .write(&client.known_numbering())?;
         let runs = SubmittedTasks::read(client.master_id())?
             .runs_of(&client.known_numbering(), &self.new_tasks);
-        sync_runs(client.master_id(), runs)?;
+        sync_runs(client.master_id(), &Vec::from_iter(runs))?;
         if !self.retried.is_empty() {
             let old = TaskSet::of(self.retried.keys().copied());
             let new = TaskSet::of(self.retried.values().copied());

@@ -141,8 +141,13 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     refuse_late_option::<RunArgs>(&spec.command)?;
     let named_steps = planning.prepare(&mut spec)?;
     let job_log = args.job_log()?;
-    let mut plan =
-        args.to_plan(&spec, args.on.as_ref().or(args.master.as_ref()).map_or("", String::as_str))?;
+    let mut plan = args.to_plan(
+        &spec,
+        RunStart {
+            master: args.on.clone().or(args.master.clone()).unwrap_or_default(),
+            ..RunStart::now()
+        },
+    )?;
     refuse_unread_input()?;
     if planning.dry_run && !spec.is_resumed {
         return planning.print_tasks(plan, &spec, &master);
@@ -275,9 +280,8 @@ impl RecordedCommand for RunArgs {
         Ok((marker, spec))
     }
 
-    fn to_plan(&self, spec: &EnsembleSpec, master: &str) -> Result<RunPlan, CommandError> {
-        let start =
-            RunStart { master: master.to_owned(), ..RunStart::now(Some(&self.job_log()?.path)) };
+    fn to_plan(&self, spec: &EnsembleSpec, mut start: RunStart) -> Result<RunPlan, CommandError> {
+        start.set_job_log(&self.job_log()?.path);
         let mut plan = RunPlan::new(spec, start)?;
         // The report is Muster's own file, so a resume must not list it as changed.
         plan.start

@@ -10,6 +10,7 @@ use muster_proto::wire::QueueSize;
 use muster_session::Client;
 use muster_session::FileError;
 use muster_session::run::{LoggedEnds, RunPlan};
+use muster_study::records::run_record::RunStart;
 use muster_study::records::submitted_tasks::sync_runs;
 use serde_json::json;
 
@@ -38,7 +39,7 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
         args.master.name().or_else(|error| planning.dry_run.then(String::new).ok_or(error))?;
     refuse_late_option::<SubmitArgs>(&spec.command)?;
     let named_steps = planning.prepare(&mut spec)?;
-    let mut plan = args.to_plan(&spec, &master_name)?;
+    let mut plan = args.to_plan(&spec, RunStart { master: master_name, ..RunStart::now() })?;
     refuse_unread_input()?;
     print_warnings(plan.ensemble.take_warnings());
     args.after.add_to(&mut plan, named_steps, &args.master)?;
@@ -92,7 +93,7 @@ async fn send(
         let task = on_done.submit(client, waiter.run.number(), &ranges).await?;
         eprintln!(" task {} runs the --on-done command when the other tasks have ended", task.0);
     }
-    let synced = sync_runs(client.master_id(), waiter.run.number());
+    let synced = sync_runs(client.master_id(), waiter.run.number().as_slice());
     submitted.and(synced)?;
     if !args.wait {
         return Ok(waiter.printer.exit_code());

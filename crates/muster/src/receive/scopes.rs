@@ -174,7 +174,7 @@ impl Waiter<'_> {
                 format_list(&deleted)
             ));
         }
-        self.closing_notes.extend(verdict.advise_on_study());
+        self.closing_notes.extend(verdict.advise_on_study(study));
         Ok(verdict)
     }
 }

@@ -14,9 +14,11 @@ use muster_proto::wire::KnownState;
 use muster_report::escape::escape_control;
 use muster_session::Client;
 use muster_session::studies::{load_standings, read_studies_of_runs};
+use muster_study::dependency::count_common;
 use muster_study::records::last_wait::WaitScope;
+use muster_study::records::run_record::RunStart;
 use muster_study::records::submitted_tasks::SubmittedTasks;
-use muster_study::study::{History, RowStates, Standings, Study};
+use muster_study::study::{History, Row, RowStates, Standings, Study};
 use tokio::time::sleep;
 
 use crate::output::print;
@@ -191,17 +193,35 @@ impl Verdict {
     }
 
     /// Returns what the user can do about the unsuccessful rows of `.`, if there are any.
-    pub fn advise_on_study(&self) -> Option<String> {
-        let tasks = self.unsuccessful();
-        let has_short_list =
-            self.without_task.is_empty() && tasks.range_count() <= LISTED_RANGES_MAX;
-        let selector = if has_short_list { tasks.to_selector() } else { ".".to_owned() };
-        (!tasks.is_empty() || !self.without_task.is_empty()).then(|| {
-            format!(
-                "`muster retry .` runs the unsuccessful tasks again; `muster wait --discard \
-                 {selector}` dismisses them for good"
-            )
-        })
+    pub fn advise_on_study(&self, study: &Study) -> Option<String> {
+        let unsuccessful = self.unsuccessful();
+        if unsuccessful.is_empty() && self.without_task.is_empty() {
+            return None;
+        }
+        // A merge that has failed with one of its samples is still wanted without that sample.
+        let tries = study.wanted_rows().map(Row::current).filter(|one| one.is_unsuccessful());
+        let runs = BTreeSet::from_iter(tries.map(|one| one.run));
+        let starts = runs.iter().map(|run| &study.runs[*run].start);
+        let failed = BTreeSet::from_iter(starts.clone().map(|start| start.command));
+        let follows =
+            |start: &RunStart, commands| !start.earlier_steps.commands.is_disjoint(commands);
+        let merges =
+            starts.filter(|start| count_common(&start.dependencies) > 1 && follows(start, &failed));
+        let merges = BTreeSet::from_iter(merges.map(|start| start.command));
+        let tasks = unsuccessful.difference(&study.tasks_where(|one| {
+            let start = &study.run_of(one).start;
+            merges.contains(&start.command) || follows(start, &merges)
+        }));
+        let advice = "`muster retry .` runs the unsuccessful tasks again";
+        let is_listed = (1..=LISTED_RANGES_MAX).contains(&tasks.range_count());
+        let selector = match (is_listed && self.without_task.is_empty(), tasks == unsuccessful) {
+            (true, _) => tasks.to_selector(),
+            (false, true) => ".".to_owned(),
+            (false, false) => return Some(advice.to_owned()),
+        };
+        Some(format!(
+            "{advice}; `muster wait --discard {selector}` gives up on those that it selects"
+        ))
     }
 }
 

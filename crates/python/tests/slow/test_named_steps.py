@@ -1,6 +1,7 @@
 """U2: one retry brings a pipeline of named steps up to date, however its steps name each other's files."""
 
 import os
+import re
 import signal
 import subprocess
 from pathlib import Path
@@ -182,3 +183,99 @@ def test_an_unnamed_merge_drops_a_sample_that_a_resume_has_left_out():
 def test_logs_prints_all_rows_of_local_steps_beside_a_project(lab):
     shell("muster run --step hi echo hi {} ::: a; muster run --step hi echo hi {} ::: a b; muster run --step end echo end")
     assert [shell(f"muster logs {selector}").stdout for selector in ("@hi", ".")] == ["hi a\nhi b\n", "hi a\nhi b\nend\n"]
+
+
+def test_a_column_that_no_task_sees_starts_no_task(lab):
+    step = "muster submit --step one --from-csv t.csv --memory {mb}M --output {s}.out 'echo {v} > {s}.out'"
+    shell(f"printf 's,v,mb\\na,1,10\\nb,1,10\\n' > t.csv; {step}; muster wait .")
+    for note in ("checked", "final"):
+        Path("t.csv").write_text(f"s,v,mb,note\nb,1,20,{note}\na,{note},20,x\n")
+        assert shell("muster retry . --dry-run").stdout == f"one a {note} 20 x: is new\n"
+        shell(UPDATE)
+        assert "0 rows to run, 2 kept" in shell(step).stderr
+        assert shell("cat a.out b.out").stdout == f"{note}\n1\n"
+
+
+def test_the_advice_to_give_up_a_sample_keeps_its_merge(lab):
+    shell("muster submit --step one --output {}.x '[ {} = a ] && echo {} > {}.x' ::: a b")
+    shell("muster submit --step two --output {}.y cp {}.x {}.y ::: a b")
+    shell("muster submit --step merge --output all 'cat {@two} > all'; muster submit --step plot --output plot cp all plot")
+    assert "`muster wait --discard 2,4`" in shell("muster wait .", status=1).stderr
+    shell("muster wait --discard 2,4; muster wait .", status=1)
+    shell(UPDATE)
+    assert Path("plot").read_text() == "a\n"
+
+
+def test_a_task_that_continues_in_place_keeps_its_finished_outputs(lab, tmp_path):
+    Path("job").write_text(f"[ -e saved ] || {{ echo 1 > first; touch saved {tmp_path}/began; sleep 600; }}; echo 2 > second")
+    shell("muster submit --in-place --step md --checkpoint saved --output first --output second sh job")
+    until("the task runs", (tmp_path / "began").exists)
+    assert shell(f"muster cancel .; {UPDATE}; cat first second").stdout.endswith("1\n2\n")
+
+
+def test_two_in_place_readers_of_one_output_stay_current(lab):
+    shell("echo 1 > in; muster submit --wait --in-place --step one --output mid 'sleep 1; cp in mid'")
+    shell("for name in a b; do muster submit --wait --in-place --step $name --output $name.out cp mid $name.out; done")
+    shell(f"echo 2 > in; {UPDATE}")
+    assert "0 rows to run" in shell("muster retry .").stderr
+
+
+IDLE = "until ! muster status . | grep -q unfinished; do sleep 0.1; done; sleep 0.1"
+
+
+@pytest.mark.parametrize("outputs", ["", "--output {}.o"])
+def test_an_input_that_is_changed_back_before_the_download_counts(lab, tmp_path, outputs):
+    job = f"until [ -e {tmp_path}/go ]; do sleep 0.02; done; cat in > {{}}.o"
+    shell(f"echo 1 > in; muster submit --in-place --step one {outputs} '{job}' ::: a b")
+    shell(f"echo 2 > in; touch {tmp_path}/go; {IDLE}; echo 1 > in; muster wait .; {UPDATE}")
+    assert shell("cat a.o b.o").stdout == "1\n1\n"
+    assert "0 rows to run" in shell("echo 1 > in; muster retry .").stderr
+
+
+def test_a_row_waits_only_for_its_own_sample_before_the_download(lab):
+    shell("echo 1 > a.in; echo 2 > b.in; muster submit --in-place --step one --output {}.x cp {}.in {}.x ::: a b")
+    shell(f"{IDLE}; muster submit --in-place --step two --output {{}}.y cp {{}}.x {{}}.y ::: a b; muster wait .")
+    assert "2 rows to run" in shell(f"echo 3 > b.in; {UPDATE}").stderr
+
+
+def test_a_pending_correction_is_no_edit_of_the_user(lab):
+    shell("printf 'n,v\\na,1\\n' > t.csv; muster submit --wait --in-place --step one --from-csv t.csv --output {n}.x 'echo {v} > {n}.x'")
+    assert "warning" not in shell(f"sed -i s/1/2/ t.csv; muster retry .; {IDLE}; sed -i s/2/1/ t.csv; {UPDATE}").stderr
+    assert Path("a.x").read_text() == "1\n"
+
+
+@pytest.mark.parametrize("place", ["", "--in-place"])
+@pytest.mark.parametrize("receive", ["muster wait .", IDLE])
+def test_nothing_reads_the_partial_output_of_a_dismissed_row(lab, place, receive):
+    shell(f"muster submit {place} --step one --output {{}}.x 'echo {{}} > {{}}.x; [ {{}} = a ]' ::: a b")
+    shell(f"muster submit {place} --step two --output {{}}.y cp {{}}.x {{}}.y ::: a b")
+    shell(f"muster submit {place} --step merge --output all 'cat {{@two}} > all'; {receive}; muster wait --discard 2")
+
+    shell(f"! {{ {UPDATE}; }} && [ ! -e b.y ] && [ ! -s all ]")
+
+    advised = re.search("`(muster wait --discard .*)`", shell("muster wait .", status=1).stderr)[1]
+    shell(f"{advised}; {UPDATE}")
+    assert Path("all").read_text() == "a\n"
+
+
+def test_an_input_that_is_edited_during_two_tries_is_no_log(lab, tmp_path):
+    job = f"cat q > o; touch {tmp_path}/began; until rm {tmp_path}/go; do sleep 0.02; done"
+    shell(f"echo 1 > q; muster submit --in-place --step one --output o '{job}'")
+    for value in "23":
+        until("the task runs", (tmp_path / "began").exists)
+        shell(f"rm {tmp_path}/began; echo {value} > q; touch {tmp_path}/go; muster wait .; muster retry .")
+    assert shell(f"touch {tmp_path}/go; muster wait .; cat o").stdout == "3\n"
+
+
+def test_two_rows_of_an_in_place_step_cannot_declare_one_file():
+    step = "muster run --in-place --step one --output {1}.x 'echo {2} OPERATOR {1}.x' ::: a ::: 1 2"
+    assert "MU0507" in shell(step.replace("OPERATOR", ">"), status=2).stderr
+    assert shell(step.replace("OPERATOR", ">>") + "; sort a.x").stdout == "1\n2\n"
+
+
+@pytest.mark.parametrize("outputs", ["", "--output {}.x"])
+def test_in_place_steps_are_current_however_far_their_predecessors_were(lab, outputs):
+    shell("echo r > ref; muster submit --in-place --step idx --output ref.i 'sleep 1; cp ref ref.i'")
+    shell(f"muster submit --in-place --step one {outputs} 'cat {{@idx}} > {{}}.x' ::: a b; {IDLE}")
+    shell("muster submit --in-place --step two --output {}.y 'cat ref.i {}.x > {}.y' ::: a b; muster wait .")
+    assert "0 rows to run" in shell("muster retry .").stderr

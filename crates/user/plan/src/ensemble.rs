@@ -15,6 +15,7 @@ mod input_files;
 pub(crate) mod made_inputs;
 mod map_spec;
 mod options;
+mod output_checks;
 mod output_option;
 mod passed_files;
 mod planned_files;
@@ -29,23 +30,22 @@ mod step_outputs;
 mod task_identities;
 mod task_versions;
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use muster_proto::os_text::local_path;
 use muster_proto::sync::Locked as _;
 use muster_proto::task::{
-    Argv, Command, FileRef, InPlace, InputFile, OutputFile, OutputLocation, ReturnWhen, TaskBody,
-    Template, WHOLE_DIRECTORY,
+    Argv, Command, FileRef, InPlace, InputFile, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
+    TaskBody, Template, WHOLE_DIRECTORY,
 };
-use muster_proto::{Digest, RelPath, Resources, SourceUrl, os_text};
-use muster_store::glob::{ExcludedPaths, is_pattern};
+use muster_proto::{Digest, RelPath, Resources, SourceUrl};
+use muster_store::glob::ExcludedPaths;
 use muster_study::dependency::TaskDependency;
 use muster_study::records::deliveries::Deliveries;
 use muster_study::records::run_record::ArgumentFiles;
-use rustix::fs::Access;
 
 use crate::arguments::{ArgumentSources, CommandPattern, PlaceholderText, Row};
 use crate::command_files::{CommandFiles, DeclaredOutputs, LocalEntries, NamedFile};
@@ -367,100 +367,6 @@ impl Ensemble {
         PlaceholderText::new(text, &self.sources)
     }
 
-    /// Refuses outputs that several tasks would write to the same path.
-    ///
-    /// # Errors
-    /// Returns an error that names the first conflicting output.
-    pub fn check_outputs(&self, output_dir: &PlaceholderText) -> Result<(), EnsembleError> {
-        self.check_destinations()?;
-        // The tasks of a map may return equal files. Otherwise their delivery fails.
-        if self.map.is_some() { Ok(()) } else { self.check_distinct_outputs(output_dir) }
-    }
-
-    /// Fails if two tasks declare an output file with the same path.
-    fn check_distinct_outputs(&self, output_dir: &PlaceholderText) -> Result<(), EnsembleError> {
-        if self.task_count() <= 1 || self.settings.in_place.is_some() {
-            return Ok(());
-        }
-        let downloaded_outputs = self.outputs.iter();
-        let downloaded_outputs =
-            downloaded_outputs.filter(|output| output.location == OutputLocation::Master);
-        for output in downloaded_outputs
-            .filter(|output| matches!(output.when, ReturnWhen::Always | ReturnWhen::Success))
-        {
-            // Yields the output's directory and name, unless it is a pattern or a directory.
-            let single_file_of = |row: &Row, dir: String| {
-                let name = output.name.fill_with(row, escape_pattern);
-                let is_file = !is_pattern(&name) && !self.is_directory(&name, row, &dir);
-                is_file.then_some((dir, name))
-            };
-            let conflict_error = |number, name: &str| EnsembleError::SharedOutput {
-                number,
-                name: os_text::display(name).into_owned(),
-            };
-            // Without placeholders, all tasks use the same path. Only a directory can be shared.
-            if !output.name.has_placeholders() && !output_dir.has_placeholders() {
-                match single_file_of(&Row::empty(), self.fill(output_dir, 0)) {
-                    Some((_, name)) => return Err(conflict_error(0, &name)),
-                    None => continue,
-                }
-            }
-            let mut seen = HashSet::new();
-            for position in 0..self.task_count().min(CHECKED_ROWS_MAX) {
-                let Some(row) = self.sandbox_row(position) else {
-                    break;
-                };
-                if let Some((dir, name)) = single_file_of(&row, self.fill(output_dir, position))
-                    && !seen.insert(blake3::hash(format!("{dir}/{name}").as_bytes()))
-                {
-                    return Err(conflict_error(row.number, &name));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns whether an output is known to be a directory, which several tasks may share. Any of
-    /// three signs is enough: the name ends in a slash, a local directory has this name, or the
-    /// command names a path below this name.
-    fn is_directory(&self, name: &str, row: &Row, output_dir: &str) -> bool {
-        let local_dir = local_path(output_dir).join(local_path(name));
-        let dir_prefix = format!("{}/", name.trim_end_matches('/'));
-        let command = self.command_pattern.fill(row);
-        name.ends_with('/')
-            || command.iter().any(|word| word.contains(&dir_prefix))
-            || self.file_finder.entries().is_directory(&local_dir)
-    }
-
-    /// Rejects outputs that cannot be written because another entry is in the way or the directory
-    /// is not writable.
-    ///
-    /// # Errors
-    /// Returns an error that names the first path that cannot be written.
-    pub fn check_outputs_writable(
-        &self,
-        output_dir: &PlaceholderText,
-    ) -> Result<(), EnsembleError> {
-        let mut seen = HashSet::new();
-        let downloaded_outputs = self.outputs.iter();
-        let downloaded_outputs =
-            downloaded_outputs.filter(|output| output.location == OutputLocation::Master);
-        for output in downloaded_outputs.filter(|_| self.settings.in_place.is_none()) {
-            for (position, row) in (0..CHECKED_OUTPUT_DIRS_MAX)
-                .map_while(|position| Some((position, self.sandbox_row(position)?)))
-            {
-                let path = local_path(self.fill(output_dir, position))
-                    .join(local_path(output.name.fill(&row)));
-                if let Some(dir) = path.parent()
-                    && seen.insert(dir.to_owned())
-                {
-                    check_directory(dir)?;
-                }
-            }
-        }
-        Ok(())
-    }
-
     /// Returns the user's directory in which the tasks run, if they do not run in sandboxes.
     pub fn in_place(&self) -> Option<&InPlace> {
         self.settings.in_place.as_ref()
@@ -747,30 +653,25 @@ impl Ensemble {
         let when = unnamed_files_when(&self.settings);
         let unnamed_files = self.returns_unnamed_files.then(|| OutputOption::whole_directory(when));
         let outputs = self.outputs.iter().chain(&unnamed_files);
-        outputs
+        let is_in_place = self.settings.in_place.is_some();
+        let mut files = outputs
             .filter(|output| output.name.has_placeholders() == has_placeholders)
-            .map(|output| output.to_output_file(row, self.settings.in_place.is_some()))
-            .collect()
+            .map(|output| output.to_output_file(row, is_in_place))
+            .collect::<Result<Vec<_>, _>>()?;
+        // The try from which a task continues may have finished some outputs.
+        let is_continued = match placeholders {
+            Placeholders::With => self.continued_files.contains_key(&row.number),
+            Placeholders::Without => !self.continued_files.is_empty(),
+        };
+        for file in &mut files {
+            if is_in_place && is_continued && file.need == OutputNeed::Required {
+                file.need = OutputNeed::Present;
+            }
+        }
+        Ok(files)
     }
 }
 
-/// Checks that `dir`, or else its nearest existing ancestor, is a writable directory.
-fn check_directory(dir: &Path) -> Result<(), EnsembleError> {
-    let existing = dir.ancestors().find(|path| path.symlink_metadata().is_ok());
-    let existing = existing.unwrap_or(Path::new("."));
-    let nearest_dir = if existing.as_os_str().is_empty() { Path::new(".") } else { existing };
-    let access = Access::WRITE_OK | Access::EXEC_OK;
-    let error = match nearest_dir.metadata() {
-        Ok(metadata) if !metadata.is_dir() => Some(std::io::ErrorKind::NotADirectory.into()),
-        Ok(_) => rustix::fs::access(nearest_dir, access).err().map(Into::into),
-        Err(error) => Some(error),
-    };
-    let to_error = |source| EnsembleError::Place { path: nearest_dir.to_owned(), source };
-    error.map_or(Ok(()), |source| Err(to_error(source)))
-}
-
-/// Maximum number of tasks whose output directories are checked before submission.
-const CHECKED_OUTPUT_DIRS_MAX: u64 = 1_000;
 /// Maximum number of tasks checked for conflicting outputs before submission. Conflicting outputs
 /// of later tasks are renamed when they are downloaded.
 const CHECKED_ROWS_MAX: u64 = 100_000;

@@ -83,3 +83,9 @@ impl TaskDependency {
         }
     }
 }
+
+/// Counts the predecessors that all tasks require.
+pub fn count_common(dependencies: &[TaskDependency]) -> u64 {
+    let common = dependencies.iter().filter(|one| matches!(one, TaskDependency::Common(_)));
+    TaskSet::from_iter(common.flat_map(TaskDependency::required_predecessors)).len()
+}

@@ -16,7 +16,11 @@ pub use muster_store::create_private;
 pub fn keys() -> Result<PathBuf, DirError> {
     let keys = SELECTED_KEYS.get().cloned().or_else(|| path_from_env("MUSTER_KEYS"));
     let keys = keys.map_or_else(default_keys, Ok)?;
-    account::open(&keys)?;
+    static OPENED: OnceLock<PathBuf> = OnceLock::new();
+    if OPENED.get() != Some(&keys) {
+        account::open(&keys)?;
+        OPENED.get_or_init(|| keys.clone());
+    }
     Ok(keys)
 }
 
@@ -37,7 +41,9 @@ pub fn default_keys() -> Result<PathBuf, DirError> {
 /// [`create_private`], so that a command that only reads creates nothing.
 pub fn state() -> Result<PathBuf, DirError> {
     let state = path_from_env("MUSTER_STATE").map_or_else(default_state, Ok)?;
-    if state.is_dir() {
+    // A retry asks thousands of times.
+    static OPENED: OnceLock<PathBuf> = OnceLock::new();
+    if OPENED.get() != Some(&state) && state.is_dir() {
         let format = Format::of_dir(&state);
         if let Err(error @ MigrateError::Newer { .. }) = format {
             return Err(error.into());
@@ -47,6 +53,7 @@ pub fn state() -> Result<PathBuf, DirError> {
         if !matches!(format, Ok(Format::Current)) {
             account::open(&state)?;
         }
+        OPENED.get_or_init(|| state.clone());
     }
     Ok(state)
 }

@@ -15,16 +15,17 @@ use serde::de::DeserializeOwned;
 
 use crate::dirs;
 
-/// Opens a file for appending, readable only by the user. Writes a newline first, so that a file
-/// that is created here is never empty.
+/// Opens a file for appending. A new file is readable only by the user, and gets a newline so that
+/// it is never empty.
 pub(super) fn open_for_append(path: &Path) -> Result<File, FileError> {
-    let open = || {
+    let open =
+        |creates| OpenOptions::new().create(creates).read(true).append(true).mode(0o600).open(path);
+    let create = || {
         dirs::create_private(path.parent().unwrap_or(path))?;
-        let file =
-            OpenOptions::new().create(true).read(true).append(true).mode(0o600).open(path)?;
+        let file = open(true)?;
         write_at_end(&file, b"\n").map(|()| file)
     };
-    open().map_err(|source| FileError::new(path, source))
+    open(false).or_else(|_| create()).map_err(|source| FileError::new(path, source))
 }
 
 /// Appends lines with one write.

@@ -59,6 +59,17 @@ impl Writes {
             };
             for TouchedFile { path, fingerprint, touch } in files {
                 let earlier = writes.by_path.entry(path).or_default();
+                // An in-place task also records what its predecessors wrote while it waited.
+                let start = &study.runs[run].start;
+                if start.is_in_place
+                    && earlier.last().is_some_and(|last| {
+                        last.fingerprint == fingerprint
+                            && last.run != run
+                            && start.depends_on(&study.runs[last.run].start)
+                    })
+                {
+                    continue;
+                }
                 // A log changes with every task, so keep a run's first changes and its last one.
                 if earlier.iter().rev().nth(WRITES_PER_RUN_MAX).is_some_and(|old| old.run == run) {
                     earlier.pop();

@@ -66,6 +66,8 @@ pub struct Row {
     pub command: String,
     /// The command, the arguments, and the versions of the files that no task makes.
     pub definition: String,
+    /// The files that the row reads.
+    pub files: Vec<String>,
     /// The outputs of the rows that this row waits for, sorted.
     pub predecessors: Vec<String>,
 }
@@ -183,7 +185,8 @@ impl Study {
             command = format!("LEVEL={} {command}", step.parameter);
         }
         let files = inputs.iter().map(String::as_str).chain([step.name, step.declared_input()]);
-        let versions = Vec::from_iter(files.filter_map(|file| self.versions.get(file)));
+        let files = Vec::from_iter(files.map(str::to_owned));
+        let versions = Vec::from_iter(files.iter().filter_map(|file| self.versions.get(file)));
         let mut predecessors = match step.predecessor {
             Some(earlier) if step.waits_for_all => self.outputs(earlier),
             Some(_) => inputs.clone(),
@@ -191,7 +194,7 @@ impl Study {
         };
         predecessors.sort();
         let definition = format!("{command} {versions:?}");
-        Row { output: step.output(sample.name), command, definition, predecessors }
+        Row { output: step.output(sample.name), command, definition, files, predecessors }
     }
 
     /// Returns the files that the command of a row names as its inputs.

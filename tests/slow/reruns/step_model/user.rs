@@ -39,6 +39,8 @@ pub struct User<'a, 'b> {
     /// How many lines of the ledger have been checked.
     checked_lines: usize,
     is_idle: bool,
+    /// Whether a wait has ended since the last submit.
+    is_downloaded: bool,
     /// Whether the last command was a wait that found every wanted row up to date.
     is_finished: bool,
 }
@@ -61,6 +63,7 @@ impl<'a, 'b> User<'a, 'b> {
             deleted: BTreeSet::new(),
             checked_lines: 0,
             is_idle: true,
+            is_downloaded: true,
             is_finished: false,
         }
     }
@@ -122,6 +125,7 @@ impl<'a, 'b> User<'a, 'b> {
         self.terminal.muster("wait .", &[i32::from(!has_succeeded)]);
         self.compare_files(&clean, may_be_missing);
         self.on_idle();
+        self.is_downloaded = true;
         self.is_finished = has_succeeded;
     }
 
@@ -146,6 +150,7 @@ impl<'a, 'b> User<'a, 'b> {
             self.compare_files(&clean, &self.deleted);
         }
         self.on_idle();
+        self.is_downloaded = true;
     }
 
     fn compare_files(&self, clean: &BTreeMap<String, String>, may_be_missing: &BTreeSet<String>) {
@@ -228,6 +233,7 @@ impl<'a, 'b> User<'a, 'b> {
         self.submitted_sheets =
             self.all_steps().map(|index| (index, self.study.sheet.clone())).collect();
         self.is_idle = false;
+        self.is_downloaded = false;
         self.is_finished = false;
         self.terminal.muster("retry .", &[0]);
     }
@@ -286,6 +292,7 @@ impl<'a, 'b> User<'a, 'b> {
         self.submitted_lines.insert(index, line.clone());
         self.submitted_sheets.insert(index, self.study.sheet.clone());
         self.is_idle = false;
+        self.is_downloaded = false;
         self.is_finished = false;
         format!("{option} {line}").trim_start().to_owned()
     }

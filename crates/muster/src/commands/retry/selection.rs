@@ -85,7 +85,7 @@ impl Retry<'_> {
             let runs = directories.flat_map(|directory| RunIndex::open(&state).runs_of(directory));
             let rows = index.tasks_of_runs(&client.known_numbering(), &runs.collect());
             let scope = rows.iter().map(|(_, rows)| rows.range()).collect();
-            self.runtime.block_on(self.save_kept_results(&scope))?;
+            self.runtime.block_on(self.save_kept_results(&index, &scope))?;
         }
         Ok(selection)
     }
@@ -110,7 +110,8 @@ impl Retry<'_> {
         {
             return Err(BadSelector::NoCategory { name: name.to_owned() }.into());
         }
-        let scope = scope.difference(&self.save_kept_results(&scope).await?);
+        let index = complete_index(client).await?;
+        let scope = scope.difference(&self.save_kept_results(&index, &scope).await?);
         let mut states = client.task_states(&scope).await?;
         states.retain(|entry| wanted_state.is_none_or(|state| entry.state == state));
         // `Role::User` has full rights. It may retry other people's tasks, but only by number.
@@ -131,8 +132,7 @@ impl Retry<'_> {
         if is_by_number && !of_others.is_empty() {
             self.exit = ExitCode::Failed;
         }
-        complete_index(client).await?;
-        let mut records = RecordedTasks::open(numbering.master)?;
+        let mut records = RecordedTasks::with_index(index)?;
         let mut selection = Selection {
             external: records.submitted.external(&numbering, &tasks),
             ..Selection::default()

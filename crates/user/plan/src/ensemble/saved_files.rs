@@ -38,6 +38,7 @@ impl Ensemble {
     }
 
     /// Gives the task `number` the files from which it continues, each with its name in the sandbox.
+    /// An in-place task needs none.
     pub fn continue_from(&mut self, number: u64, files: Vec<(RelPath, PathBuf)>) {
         self.continued_files.insert(number, files);
     }

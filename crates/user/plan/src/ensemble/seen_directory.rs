@@ -120,7 +120,7 @@ impl Ensemble {
         &self,
         spec: &EnsembleSpec,
     ) -> Result<SeenDirectory, EnsembleError> {
-        let start = RunStart { command: self.command_digest(), ..RunStart::now(None) };
+        let start = RunStart { command: self.command_digest(), ..RunStart::here() };
         let is_home = std::env::home_dir()
             .and_then(|home| home.canonicalize().ok())
             .is_some_and(|home| home.starts_with(start.locate("")));
@@ -236,7 +236,7 @@ impl Ensemble {
             let seen = snapshots::read_start(&state, part)?.unwrap_or_default();
             record.read_entries(&mut |_, entry| {
                 if let RunEntry::Task(task) = entry
-                    && (is_later_step || identities.contains(&task.identity))
+                    && (is_later_step || self.step.is_some() || identities.contains(&task.identity))
                 {
                     for file in task.touched {
                         if seen.contains_key(&file.path) {

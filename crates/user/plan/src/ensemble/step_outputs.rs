@@ -91,7 +91,7 @@ impl Ensemble {
     pub fn wait_for_named_files(
         &self,
         predecessors: &[(TaskId, Vec<String>)],
-        unnamed: Vec<String>,
+        mut unnamed: Vec<String>,
         start: &RunStart,
     ) -> Option<Vec<TaskDependency>> {
         let words_of = |row: Option<&Row>| {
@@ -112,6 +112,9 @@ impl Ensemble {
             Some(Vec::from_iter(words.map(find_in)))
                 .filter(|all| all.iter().any(|tasks| !tasks.is_empty()))
         };
+        let writers = index_writers(predecessors);
+        let has_one_writer = |path: &str| writers.get(path).is_some_and(Option::is_some);
+        unnamed.retain(|path| !with_directories(path).any(has_one_writer));
         let unnamed = index_writers(&[(FINISHED_ELSEWHERE, unnamed)]);
         if !unnamed.is_empty() && find(&|words| find_writers(words.into_iter(), &unnamed)).is_some()
         {
@@ -119,7 +122,6 @@ impl Ensemble {
                 StepWait::Succeeded.on(&Vec::from_iter(predecessors.iter().map(|(task, _)| *task))),
             );
         }
-        let writers = index_writers(predecessors);
         let mut awaited = find(&|words| find_writers(words.into_iter(), &writers))
             .or_else(|| find(&|words| find_writers_below(&words, &writers)))?;
         let mut shared = awaited.remove(0);

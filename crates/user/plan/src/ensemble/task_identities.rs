@@ -80,6 +80,11 @@ impl TaskIdentities {
         self.identities[number as usize - 1]
     }
 
+    /// Gives a task another identity than the one that [`TaskIdentities::of`] has returned.
+    pub fn replace(&mut self, number: u64, identity: u64) {
+        self.identities[number as usize - 1] = identity;
+    }
+
     /// Returns the definition of a task of a named step.
     pub fn definition_of(&self, ensemble: &Ensemble, number: u64) -> Option<u64> {
         ensemble.step.as_ref().map(|_| self.digest_of_task(ensemble, number))

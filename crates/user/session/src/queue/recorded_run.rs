@@ -133,7 +133,8 @@ impl RunRequest {
         // To protect the tasks of other calls, give each a unique path, although none writes a log.
         let job_log = dirs::state()?.join(format!("map-{}", wall_ms()));
         let words = [&["map".to_owned()], &self.spec.command[..]].concat();
-        let mut start = RunStart { master, words, ..RunStart::now(Some(&job_log)) };
+        let mut start = RunStart { master, words, ..RunStart::now() };
+        start.set_job_log(&job_log);
         start.earlier_steps.commands = self.earlier_commands;
         let mut plan = RunPlan::of_ensemble(&self.spec, self.ensemble, start)?;
         plan.predecessor_runs = self.predecessor_runs;

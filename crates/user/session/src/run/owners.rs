@@ -13,6 +13,7 @@ use muster_study::records::recorded_tasks::RecordedTasks;
 
 use super::RunPlan;
 use crate::Client;
+use crate::studies::complete_index;
 
 /// Returns the unfinished tasks that declare one of the plan's files, except those that the plan
 /// adopts, and those of other steps in its pipeline.
@@ -30,8 +31,8 @@ pub(super) async fn find_earlier_owners(
         return Ok(owners);
     }
     let files = files.clone();
-    let numbering = client.numbering().await?;
-    let mut records = RecordedTasks::open(numbering.master)?;
+    let mut records = RecordedTasks::with_index(complete_index(client).await?)?;
+    let numbering = client.known_numbering();
     let rows = records.submitted.tasks_of_runs(&numbering, &runs);
     let mut states =
         client.task_states(&rows.iter().map(|(_, rows)| rows.range()).collect()).await?;

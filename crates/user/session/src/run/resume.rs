@@ -81,6 +81,7 @@ struct FileHistory {
     changes: HashMap<String, Vec<(usize, u64)>>,
     /// The in-place runs that have a task without a recorded outcome.
     unrecorded_runs: BTreeSet<usize>,
+    has_dismissed: bool,
 }
 
 /// A plan, with what the resume has found out about it.
@@ -194,8 +195,11 @@ impl Resume {
         logged: LoggedEnds,
     ) -> Result<PlannedStep, CommandError> {
         plan.start.is_resume = true;
-        let identities = self.identify_rows(&mut plan, &logged);
+        let mut identities = self.identify_rows(&mut plan, &logged);
         let named = plan.start.step.as_ref().and_then(|name| self.study.step_named(name));
+        if let Some(step) = named {
+            self.match_definitions(step, &mut plan, &mut identities)?;
+        }
         let step = PlannedStep {
             replaced: retry.as_ref().map(|retry| retry.step).or(named),
             row_count: plan.ensemble.task_count(),
@@ -240,6 +244,38 @@ impl Resume {
             identities.push(identity);
         }
         identities
+    }
+
+    /// Lets a row of a named step continue a row with other arguments and the same definition. The two
+    /// differ only in columns that the task does not see, such as a comment or its memory.
+    fn match_definitions(
+        &self,
+        step: usize,
+        plan: &mut RunPlan,
+        identities: &mut [u64],
+    ) -> Result<(), CommandError> {
+        let study = &self.study;
+        let mut new = HashSet::<u64>::from_iter(identities.iter().copied());
+        let mut reader = EntryReader::default();
+        let mut gone = HashMap::<Option<u64>, Vec<u64>>::new();
+        for row in study.steps[step].rows.iter().rev().map(|index| &study.rows[*index]) {
+            if !new.remove(&row.identity)
+                && let Some((one, Some(offset))) = row.last_planned().map(|one| (one, one.planned))
+            {
+                let definition = reader.planned(study.run_of(one), offset)?.definition;
+                gone.entry(definition).or_default().push(row.identity);
+            }
+        }
+        for (identity, number) in
+            identities.iter_mut().zip(1..=TaskIdentities::REORDERABLE_TASKS_MAX)
+        {
+            if !gone.is_empty() && new.contains(identity) {
+                let definition = plan.identities.definition_of(&plan.ensemble, number);
+                *identity = gone.get_mut(&definition).and_then(Vec::pop).unwrap_or(*identity);
+                plan.identities.replace(number, *identity);
+            }
+        }
+        Ok(())
     }
 
     /// Returns whether the master must be asked, because the records alone do not show what is left
@@ -444,6 +480,7 @@ impl FileHistory {
             owners: HashMap::new(),
             changes: HashMap::new(),
             unrecorded_runs: BTreeSet::new(),
+            has_dismissed: study.rows.iter().any(Row::is_dismissed),
         };
         for (index, run) in study.runs.iter().enumerate() {
             let changes = run.files.changes.values();

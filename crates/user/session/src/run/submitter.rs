@@ -144,16 +144,15 @@ impl Submitter {
         let adopted = adoption::adopt(client, &mut plan, observer).await?.tasks;
         let reused = std::mem::take(&mut plan.adoption.reused);
         let mut submitter = Submitter::begin(client, plan, policy, &adopted)?;
-        submitter.record_plan(true).await?;
+        submitter.record_plan().await?;
         if submitter.ensemble.unsubmitted_count() == 0 {
             submitter.complete(client, None)?;
         }
         Ok((submitter, reused))
     }
 
-    /// Returns a future that fingerprints the shared inputs. If `with_tasks`, it also records all
-    /// tasks, which otherwise happens just before they are sent.
-    fn record_plan(&self, with_tasks: bool) -> impl Future<Output = Result<(), FileError>> + use<> {
+    /// Returns a future that records all tasks, which otherwise happens just before they are sent.
+    fn record_plan(&self) -> impl Future<Output = Result<(), FileError>> + use<> {
         let ensemble = Arc::clone(&self.ensemble);
         let recorder = self.options.recorder.clone();
         let read = move || {
@@ -162,9 +161,8 @@ impl Submitter {
                 return Ok(());
             };
             recorder.read_shared(&ensemble);
-            let files =
-                with_tasks.then(|| recorder.read(&ensemble, 0..ensemble.unsubmitted_count()));
-            files.map_or(Ok(()), |files| recorder.write(&ensemble, files))
+            let files = recorder.read(&ensemble, 0..ensemble.unsubmitted_count());
+            recorder.write(&ensemble, files)
         };
         async move { join_blocking(spawn_blocking(read)).await }
     }
@@ -210,12 +208,10 @@ impl Submitter {
     ) -> impl Future<Output = Result<(), CommandError>> + use<'a> {
         let ensemble = Arc::clone(&self.ensemble);
         let options = self.options.clone();
-        let sends_nothing = ensemble.unsubmitted_count() == 0;
-        let record_plan = self.record_plan(sends_nothing);
+        let record_plan = self.record_plan();
         async move {
-            record_plan.await?;
-            if sends_nothing {
-                return Ok(());
+            if ensemble.unsubmitted_count() == 0 {
+                return Ok(record_plan.await?);
             }
             submit_ensemble(client, &ensemble, options, stop, batches, window_end).await
         }

@@ -12,6 +12,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 
+use muster_host::clock::wall_ms;
 use muster_plan::command_files::Listings;
 use muster_store::glob::is_pattern;
 use muster_study::digest::short_digest;
@@ -226,12 +227,20 @@ impl<'a> Search<'a> {
         // times.
         let is_new = original.is_none()
             && (is_named || self.is_during_task((metadata.ctime(), metadata.ctime_nsec())));
+        let is_edited_since = is_after(modified, self.until_ms + CLOCK_SKEW_MS);
+        let read = || fingerprint::of_file(&self.task.run.start.locate(&path), metadata, None);
         if !is_new && !self.is_during_task(modified) {
-            return false;
+            // The user may have changed an input back, after the task had read another version.
+            let is_rewritten = is_edited_since
+                && !is_after(modified, self.task.run.start.to_file_clock(wall_ms()))
+                && original == Some(read());
+            if let Some(fingerprint) = original.filter(|_| is_rewritten) {
+                self.touched.push(TouchedFile { path, fingerprint, touch: Touch::Changed });
+            }
+            return is_rewritten;
         }
-        let mut fingerprint =
-            fingerprint::of_file(&self.task.run.start.locate(&path), metadata, None);
-        if is_named && is_after(modified, self.until_ms + CLOCK_SKEW_MS) {
+        let mut fingerprint = read();
+        if is_named && is_edited_since {
             // The file was edited after the task ended, so record a fingerprint that cannot match.
             fingerprint = !fingerprint;
         }

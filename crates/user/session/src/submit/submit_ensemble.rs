@@ -9,8 +9,9 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures_util::future::Either;
 use muster_host::clock::Clock;
-use muster_host::runtime::{BlockingTask, join_blocking, spawn_blocking};
+use muster_host::runtime::{join_blocking, spawn_blocking};
 use muster_plan::ensemble::{Ensemble, InputFiles, Prepared, ReadableTasks};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::limits::{BATCH_MAX, UNNEEDED_GRACE};
@@ -76,8 +77,8 @@ pub(crate) async fn submit_ensemble(
 ) -> Result<(), CommandError> {
     let part_rows_max = (*window_end.borrow()).clamp(1, BATCH_MAX as u64);
     let mut sender = FileSender::new(client);
-    let Some(send_result) = run_unless_stopped(&mut stop, sender.send_template(ensemble)).await
-    else {
+    let template = sender.send_template(ensemble, options.recorder.clone());
+    let Some(send_result) = run_unless_stopped(&mut stop, template).await else {
         return Ok(());
     };
     let (template, input_files) = send_result?;
@@ -97,9 +98,7 @@ pub(crate) async fn submit_ensemble(
         if run_unless_stopped(&mut stop, window_opened).await != Some(true) {
             return Ok(());
         }
-        let Some((prepared, files)) =
-            run_unless_stopped(&mut stop, join_blocking(preparation)).await
-        else {
+        let Some((prepared, files)) = run_unless_stopped(&mut stop, preparation).await else {
             return Ok(());
         };
         let prepared = prepared?;
@@ -113,7 +112,7 @@ pub(crate) async fn submit_ensemble(
         };
         // A file changed during its upload. Copy the file, and prepare this part again.
         if let Some(changed_path) = send_result? {
-            let (next_part, files) = join_blocking(preparation).await;
+            let (next_part, files) = preparation.await;
             if let Ok(next_part) = next_part {
                 sender.add(&next_part);
             }
@@ -190,17 +189,21 @@ impl FileSender<'_> {
         }
     }
 
-    /// Builds the template, and uploads the files that all tasks share.
+    /// Builds the template, and fingerprints and uploads the files that all tasks share.
     async fn send_template(
         &mut self,
         ensemble: &Arc<Ensemble>,
+        mut recorder: Option<Arc<Mutex<PlanRecorder>>>,
     ) -> Result<(Prepared<Template>, InputFiles), CommandError> {
         let mut input_files =
             InputFiles::with_hash_cache().with_site_data(self.client.data_finder());
         loop {
             let thread_ensemble = Arc::clone(ensemble);
-            let preparation =
-                spawn_blocking(move || (thread_ensemble.template(&mut input_files), input_files));
+            let recorder = recorder.take();
+            let preparation = spawn_blocking(move || {
+                recorder.inspect(|recorder| recorder.blocking_lock().read_shared(&thread_ensemble));
+                (thread_ensemble.template(&mut input_files), input_files)
+            });
             let (template, files) = join_blocking(preparation).await;
             let template = template?;
             let Some(changed_path) = self.send(&template).await? else {
@@ -299,9 +302,10 @@ fn prepare(
     recorder: Option<Arc<Mutex<PlanRecorder>>>,
     mut input_files: InputFiles,
     rows: Range<u64>,
-) -> BlockingTask<PreparedPart> {
+) -> impl Future<Output = PreparedPart> + use<> {
     let ensemble = Arc::clone(ensemble);
-    let recorder = recorder.filter(|_| !rows.is_empty());
+    let is_empty = rows.is_empty();
+    let recorder = recorder.filter(|_| !is_empty);
     let read = move |input_files: &mut InputFiles| {
         let Some(mut recorder) = recorder.map(Mutex::blocking_lock_owned) else {
             return Ok(ensemble.readable_tasks(input_files, rows)?);
@@ -312,7 +316,13 @@ fn prepare(
         recorder.write(&ensemble, fingerprints)?;
         Ok(tasks)
     };
-    spawn_blocking(move || (read(&mut input_files), input_files))
+    let prepare = move || (read(&mut input_files), input_files);
+    // Most small ensembles have no second part, which is not worth a thread.
+    if is_empty {
+        Either::Left(std::future::ready(prepare()))
+    } else {
+        Either::Right(join_blocking(spawn_blocking(prepare)))
+    }
 }
 
 /// Size of the first part: enough to give every worker of a small federation its first task.

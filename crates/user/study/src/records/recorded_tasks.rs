@@ -62,10 +62,13 @@ impl RecordedTasks {
     /// # Errors
     /// Fails if the index of submitted tasks exists but cannot be read.
     pub fn open(master: MasterId) -> Result<RecordedTasks, CommandError> {
-        Ok(RecordedTasks {
-            submitted: SubmittedTasks::read(master)?,
-            ..RecordedTasks::without_index(dirs::state()?, master)
-        })
+        RecordedTasks::with_index(SubmittedTasks::read(master)?)
+    }
+
+    /// Like [`RecordedTasks::open`], with an index that has been read.
+    pub fn with_index(submitted: SubmittedTasks) -> Result<RecordedTasks, CommandError> {
+        let records = RecordedTasks::without_index(dirs::state()?, submitted.master);
+        Ok(RecordedTasks { submitted, ..records })
     }
 
     /// Opens the records without reading the index, for a caller that knows each task's run.
@@ -253,5 +256,3 @@ impl RecordedTasks {
         }
     }
 }
-
-impl TaskInRun<'_> {}

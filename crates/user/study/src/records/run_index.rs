@@ -81,7 +81,8 @@ impl RunIndex {
 /// Adds a run under its directory, or under [`OUTSIDE_KEY`].
 pub(super) fn add(state: &Path, key: &str, run: u64) -> Result<(), FileError> {
     let dir = key_dir(state, key);
-    let result = dirs::create_private(&dir).and_then(|()| File::create(dir.join(run.to_string())));
+    let create = || File::create(dir.join(run.to_string()));
+    let result = create().or_else(|_| dirs::create_private(&dir).and_then(|()| create()));
     result.map(drop).map_err(|source| FileError::new(&dir, source))
 }
 

@@ -156,23 +156,32 @@ pub fn describe_command(arguments: &[String]) -> String {
 
 impl RunStart {
     /// Describes a run that this process starts now.
-    pub fn now(job_log: Option<&Path>) -> RunStart {
-        let job_log = job_log.and_then(|path| std::path::absolute(path).ok());
-        let mut start = RunStart {
+    pub fn now() -> RunStart {
+        RunStart {
             file_time: file_system_time(Path::new(".")),
             started_ms: muster_host::clock::wall_ms(),
-            directory: text_of(std::env::current_dir().unwrap_or_default()),
             words: std::env::args_os().skip(1).map(text_of).collect(),
-            job_log: text_of(job_log.clone().unwrap_or_default()),
+            ..RunStart::here()
+        }
+    }
+
+    /// Describes the directory of a run that this process starts, and Muster's own files there.
+    pub fn here() -> RunStart {
+        let mut start = RunStart {
+            directory: text_of(std::env::current_dir().unwrap_or_default()),
             has_fingerprints: true,
             version: RECORD_VERSION,
             ..RunStart::default()
         };
         let streams = ["/proc/self/fd/1", "/proc/self/fd/2"].into_iter().flat_map(fs::read_link);
-        let written_paths =
-            streams.filter(|path| path.is_file()).chain(job_log).chain(dirs::state());
+        let written_paths = streams.filter(|path| path.is_file()).chain(dirs::state());
         start.own_files = written_paths.map(|path| start.recorded_path(&path)).collect();
         start
+    }
+
+    pub fn set_job_log(&mut self, path: &Path) {
+        self.job_log = text_of(std::path::absolute(path).unwrap_or_default());
+        self.own_files.push(self.recorded_path(path));
     }
 
     /// Converts a time in milliseconds since 1970 from this host's clock to the file system's,
@@ -511,7 +520,6 @@ impl RecordWriter {
     /// Creates a record in the directory `state_dir`, and deletes expired records.
     pub fn create(state_dir: &Path, start: &RunStart) -> Result<RecordWriter, FileError> {
         let dir = state_dir.join(RECORDS_DIR);
-        dirs::create_private(&dir).map_err(|source| FileError::new(&dir, source))?;
         // A retry creates thousands of records, and must not list the directory for each of them.
         let mut last_created = LAST_CREATED.locked();
         let is_recent = |(path, at): &(PathBuf, Instant)| {
@@ -522,8 +530,12 @@ impl RecordWriter {
         let recent = last_created.take().filter(is_recent);
         let recent_number =
             recent.as_ref().and_then(|(path, _)| path.file_name()?.to_str()?.parse().ok());
-        let existing_runs = recent_number.map_or_else(|| run_numbers(state_dir), |last| vec![last]);
-        let mut number = existing_runs.last().map_or(1, |last| last + 1);
+        let mut existing_runs = Vec::new();
+        if recent_number.is_none() {
+            dirs::create_private(&dir).map_err(|source| FileError::new(&dir, source))?;
+            existing_runs = run_numbers(state_dir);
+        }
+        let mut number = existing_runs.last().copied().or(recent_number).unwrap_or(0) + 1;
         let mut options = OpenOptions::new();
         options.append(true).create_new(true).mode(0o600);
         let writer = loop {

@@ -29,8 +29,8 @@ use muster_proto::{Incarnation, MasterId, TaskId};
 use muster_store::FileError;
 use serde::{Deserialize, Serialize};
 
-use crate::file_time::{FileTime, file_system_time};
-use crate::records::last_submit::LastSubmit;
+use crate::file_time::{FileTime, change_time};
+use crate::records::last_submit::{LastSubmit, SubmitProgress};
 use crate::records::last_wait::LastWaits;
 use crate::records::run_record::{RECORDS_DIR, record_path};
 use crate::{dirs, lines};
@@ -140,7 +140,9 @@ impl SubmitRecorder {
     ) -> Result<SubmitRecorder, CommandError> {
         let path = path_of(master)?;
         let file = lines::open_for_append(&path)?;
-        let began = file_system_time(&path);
+        // The file's time after a write is the present time by its file system's clock.
+        let stat = lines::write_at_end(&file, b"\n").and_then(|()| Ok(rustix::fs::fstat(&file)?));
+        let began = change_time(&stat.map_err(|source| FileError::new(&path, source))?);
         lines::append(
             &file,
             &path,
@@ -440,6 +442,10 @@ impl SubmittedTasks {
             IndexEntry::Names(time, names) => {
                 self.names.extend(names.into_iter().map(|name| (name, time)))
             }
+            // A command's entry is written in this state only once, and first.
+            IndexEntry::Command(command) if command.progress == SubmitProgress::Begun => {
+                self.commands.push(command)
+            }
             IndexEntry::Command(command) => {
                 let mut recent = self.commands.iter_mut().rev().take(CONCURRENT_COMMANDS_MAX);
                 match recent.find(|existing| {
@@ -517,14 +523,16 @@ pub fn add_to_run(
 ///
 /// # Errors
 /// Fails if a write did not reach the disk.
-pub fn sync_runs(
-    master: MasterId,
-    runs: impl IntoIterator<Item = u64>,
-) -> Result<(), CommandError> {
+pub fn sync_runs(master: MasterId, runs: &[u64]) -> Result<(), CommandError> {
     let state = dirs::state()?;
-    let records = runs.into_iter().map(|run| record_path(&state, run));
+    let dir = state.join(RECORDS_DIR);
+    if runs.len() > SINGLY_SYNCED_RUNS_MAX {
+        let synced = File::open(&dir).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
+        return Ok(synced.map_err(|source| FileError::new(&dir, source))?);
+    }
+    let records = runs.iter().map(|run| record_path(&state, *run));
     // The directories come last, because syncing the files usually leaves nothing to do for them.
-    for path in records.chain([path_of(master)?, state.join(RECORDS_DIR), index_dir()?]) {
+    for path in records.chain([path_of(master)?, dir, index_dir()?]) {
         match File::open(&path).and_then(|file| muster_store::publish::sync(&file)) {
             // A submit without tasks has no record.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
@@ -555,3 +563,5 @@ const MASTERS_PER_NAME_MAX: usize = 17;
 /// How many recent commands are searched when a command updates its own entry. The entry is not
 /// found if this many other commands have started in the meantime.
 const CONCURRENT_COMMANDS_MAX: usize = 1_000;
+/// For more records, it is faster to sync their whole file system.
+const SINGLY_SYNCED_RUNS_MAX: usize = 200;

@@ -55,17 +55,22 @@ impl User<'_, '_> {
     }
 
     fn edit_file(&mut self, file: &str) {
-        if self.study.is_in_place && !self.is_idle {
-            // An in-place task may read a version that no command has seen. The stamp cannot show
-            // that once the file has been changed back.
-            self.earlier_values.remove(file);
-            return self.write_new_version(file);
-        }
         let version = self.next_value(file, self.study.versions[file].clone());
         self.write_file(file, version);
     }
 
     fn write_file(&mut self, file: &str, version: String) {
+        // Nobody can tell which version an in-place task has read, until its result is downloaded.
+        if self.study.is_in_place && !self.is_downloaded {
+            for row in self
+                .study
+                .all_rows()
+                .iter()
+                .filter(|row| row.files.iter().any(|other| other == file))
+            {
+                self.bound.on_remove(&row.output);
+            }
+        }
         self.study.versions.insert(file.to_owned(), version);
         self.terminal.shell(&self.study.file_command(file));
     }

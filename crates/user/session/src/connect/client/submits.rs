@@ -80,7 +80,7 @@ impl Client {
             self.check_destinations(&body.destinations).await?;
         }
         let mut ranges = Vec::new();
-        for frame in split_into_frames(&prepare_to_send(template, umask()).await?, tasks)? {
+        for frame in split_into_frames(&prepare_to_send(template, umask).await?, tasks)? {
             ranges.extend(self.submit_frame(frame).await?);
         }
         Ok(super::to_ranges(ranges.into_iter().flat_map(muster_proto::task_set::tasks_of)))
@@ -93,7 +93,7 @@ impl Client {
     ) -> Result<Vec<TaskRange>, ClientError> {
         let umask = umask();
         for group in &mut groups {
-            group.template = prepare_to_send(&group.template, umask).await?;
+            group.template = prepare_to_send(&group.template, || umask).await?;
         }
         let mut ranges = Vec::new();
         while !groups.is_empty() {
@@ -207,11 +207,14 @@ impl Client {
 
 /// Gives tasks in sandboxes `umask`, unless they are copies of tasks that have a umask. Moves the
 /// variables of in-place tasks to their private file.
-async fn prepare_to_send(template: &Template, umask: u16) -> Result<Arc<Template>, ClientError> {
+async fn prepare_to_send(
+    template: &Template,
+    umask: impl Fn() -> u16,
+) -> Result<Arc<Template>, ClientError> {
     let mut sent = template.clone();
     let has_variables = !template.environment.is_empty() || !template.exported.is_absent();
     match &template.in_place {
-        None => sent.umask = template.umask.or(Some(umask)),
+        None => sent.umask = template.umask.or_else(|| Some(umask())),
         Some(in_place) if has_variables && template.private_variables.is_none() => {
             let contents = sent.take_variables();
             let digest = Digest(*blake3::hash(&contents).as_bytes());

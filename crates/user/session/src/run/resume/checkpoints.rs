@@ -119,6 +119,7 @@ impl Resume {
             return Ok(false);
         }
         let Some(last) = last.filter(|_| !step.plan.start.is_in_place) else {
+            step.plan.ensemble_mut().continue_from(position + 1, Vec::new());
             return Ok(false);
         };
         let saved =

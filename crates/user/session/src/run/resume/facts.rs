@@ -1,12 +1,11 @@
 //! Gathers the facts about the rows of a planned step.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use muster_proto::diagnostic::CommandError;
-use muster_proto::task_set::TaskSet;
 use muster_proto::wire::KnownState;
 use muster_study::decision::{Reason, RowFacts, RowState, StepFacts, Wish};
-use muster_study::dependency::TaskDependency;
+use muster_study::dependency::count_common;
 use muster_study::records::recorded_run::EntryReader;
 use muster_study::records::run_record::{PlannedTask, TaskEntry};
 use muster_study::study::{Row, Standing, Try};
@@ -35,6 +34,7 @@ pub(super) fn gather(resume: &Resume, step: &PlannedStep) -> Result<Gathered, Co
         reader: EntryReader::default(),
         options_digests: std::cell::OnceCell::new(),
         common_count: count_common(step.plan.ensemble.dependencies()),
+        has_dropped_by_run: HashMap::new(),
         has_lost_selected: step.retry.as_ref().is_some_and(|retry| {
             step.identities.iter().filter(|identity| retry.selected.contains(identity)).count()
                 < retry.selected.len()
@@ -57,6 +57,8 @@ struct Gatherer<'a> {
     options_digests: std::cell::OnceCell<[u64; 2]>,
     /// The number of predecessors that all rows share.
     common_count: u64,
+    /// See [`Resume::has_dropped_predecessor`]. The key is the index of a run.
+    has_dropped_by_run: HashMap<usize, bool>,
     /// Whether the step no longer has a selected row, which a new row may then correct.
     has_lost_selected: bool,
 }
@@ -107,6 +109,16 @@ impl<'a> Gatherer<'a> {
         }
         if let Some(row) = row.filter(|_| facts.wish == Wish::Update) {
             facts.doubt = self.doubts.about(row, facts.state, &mut self.reader)?;
+        }
+        if facts.state != RowState::Succeeded
+            && facts.state != RowState::Unfinished
+            && let Some(path) = self.stamps.find_abandoned_input(position)
+        {
+            let advice = "dismiss this row too with `muster wait --discard`, or delete the file";
+            facts.doubt = Some(
+                format!("{path} comes from a dismissed row that has not succeeded; {advice}")
+                    .into(),
+            );
         }
         if self.step.retry.as_ref().is_some_and(|retry| retry.remakes_deleted) {
             facts.change = facts.change.or(facts.deleted.clone().map(Reason::Deleted));
@@ -254,7 +266,7 @@ impl<'a> Gatherer<'a> {
             .then(|| Reason::Overwritten(path.into()))
     }
 
-    fn has_other_predecessors(&self, position: u64, earlier: &RecordedTry<'_>) -> bool {
+    fn has_other_predecessors(&mut self, position: u64, earlier: &RecordedTry<'_>) -> bool {
         let plan = &self.step.plan;
         let run = self.resume.study.run_of(earlier.one);
         if earlier.row.is_stale {
@@ -264,7 +276,9 @@ impl<'a> Gatherer<'a> {
         let seen_run = accepted.map_or(earlier.one.order.newest_run, |found| found.newest_run);
         // A merge gets pending files without fingerprints, so only this shows a dropped sample.
         let has_fewer = accepted.is_none()
-            && (1..count_common(&run.start.dependencies)).contains(&self.common_count);
+            && (1..count_common(&run.start.dependencies)).contains(&self.common_count)
+            && *(self.has_dropped_by_run.entry(earlier.one.run))
+                .or_insert_with(|| self.resume.has_dropped_predecessor(&run.start));
         let is_newer = |task| match (earlier.one.task, self.resume.try_of(task)) {
             (_, Some(other)) if accepted.is_some() => other.order.newest_run > seen_run,
             (Some(own), _) => task > own,
@@ -297,10 +311,4 @@ fn state_of(one: &Try) -> RowState {
         KnownState::Failed => RowState::Failed,
         KnownState::Cancelled | KnownState::Forgotten => RowState::Stopped,
     }
-}
-
-/// Counts the predecessors that all tasks require.
-fn count_common(dependencies: &[TaskDependency]) -> u64 {
-    let common = dependencies.iter().filter(|one| matches!(one, TaskDependency::Common(_)));
-    TaskSet::from_iter(common.flat_map(TaskDependency::required_predecessors)).len()
 }

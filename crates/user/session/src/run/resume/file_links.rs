@@ -8,6 +8,7 @@ use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task_set::tasks_of;
 use muster_study::dependency::{FINISHED_ELSEWHERE, StepWait, TaskDependency};
+use muster_study::digest::short_digest;
 use muster_study::fingerprint::{MISSING, Touch};
 use muster_study::records::recorded_run::EntryReader;
 
@@ -143,7 +144,9 @@ impl Resume {
             }
             for run in study.runs.iter().filter(|run| run.start.step.is_some()) {
                 let added = run.files.changes.values().flat_map(|changes| changes.added.keys());
-                let unnamed = added.filter(|path| writes.to(path).is_empty()).cloned();
+                let has_owner = |path| self.history().owners.contains_key(&short_digest(path));
+                let unnamed =
+                    added.filter(|path| writes.to(path).is_empty() && !has_owner(*path)).cloned();
                 files.by_step.entry(study.step_of_run(run.number)).or_default().extend(unnamed);
             }
             files

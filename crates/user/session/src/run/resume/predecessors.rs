@@ -262,6 +262,13 @@ impl Resume {
         tasks
     }
 
+    /// Returns whether a row that the run `start` has waited for may be gone. A step that follows files
+    /// waits for fewer rows once it is known which row writes which file.
+    pub(super) fn has_dropped_predecessor(&self, start: &RunStart) -> bool {
+        let mut tasks = start.predecessors.iter().copied().flat_map(tasks_of);
+        !start.follows_files || tasks.any(|task| self.present_task(task).is_none())
+    }
+
     /// Returns the task that stands for `task` now, or `None` if its row is no longer wanted.
     fn present_task(&self, task: TaskId) -> Option<TaskId> {
         self.row_of(task).map_or(Some(task), |row| self.task_of_row(row))

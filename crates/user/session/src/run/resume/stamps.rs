@@ -68,6 +68,14 @@ struct Difference {
     /// The file as it is now.
     file: InputState,
     is_new: bool,
+    /// Whether the file has been written since, and has its contents of that time again.
+    is_as_submitted: bool,
+}
+
+impl Difference {
+    fn new(file: InputState, is_new: bool) -> Difference {
+        Difference { file, is_new, is_as_submitted: false }
+    }
 }
 
 impl<'a> Stamps<'a> {
@@ -157,6 +165,39 @@ impl<'a> Stamps<'a> {
         Some(LostInput { path: lost.path.clone(), is_copy_current })
     }
 
+    /// Returns an input of the row at `position` that an unsuccessful, dismissed row has left behind.
+    pub fn find_abandoned_input(&mut self, position: u64) -> Option<String> {
+        let study = &self.resume.study;
+        let history = self.resume.history();
+        if !history.has_dismissed {
+            return None;
+        }
+        let is_abandoned = |row: &Row| {
+            row.is_dismissed()
+                && row.current().is_unsuccessful()
+                && !self.identities.contains(&row.identity)
+        };
+        let is_left = |input: &InputState| {
+            let writer = history
+                .writes
+                .to(&input.path)
+                .last()
+                .filter(|write| write.fingerprint == input.fingerprint);
+            // The outcome of a discarded task is not recorded.
+            let owner = history.owners.get(&short_digest(&input.path)).map(|row| &study.rows[*row]);
+            let owner = owner.filter(|row| {
+                study.run_of(row.last()).start.is_in_place && row.last().end.is_none()
+            });
+            owner.or_else(|| study.row(writer?.row?)).is_some_and(is_abandoned)
+        };
+        let own = self.fingerprinter.read(self.ensemble, Some(position));
+        let shared = self.fingerprinter.read(self.ensemble, None);
+        let mut inputs = own.inputs.into_values().chain(shared.inputs.into_values());
+        inputs
+            .find(|input| is_left(input) && self.start.locate(&input.path).exists())
+            .map(|input| input.path)
+    }
+
     fn read_files(&mut self, position: Option<u64>) -> FileSet {
         let mut files = self.fingerprinter.read(self.ensemble, position);
         self.ensemble.add_site_digests(&mut files);
@@ -207,7 +248,11 @@ impl<'a> Stamps<'a> {
                     self.notes.too_large.insert(input.path.clone());
                 }
             } else if old == input.fingerprint && self.was_changed_during(earlier, input) {
-                differences.push(Difference { file: input.clone(), is_new: false });
+                differences.push(Difference {
+                    file: input.clone(),
+                    is_new: false,
+                    is_as_submitted: true,
+                });
             } else if old == input.fingerprint || is_deleted_input(input) && old != MISSING {
             } else if let Some(listing) = self.fingerprinter.directories.get(&input.fingerprint) {
                 let old_listing = old_listings.get(&old);
@@ -218,16 +263,16 @@ impl<'a> Stamps<'a> {
                 for (name, new) in changed.chain(removed.map(|(name, _)| (name, &MISSING))) {
                     let path = fingerprint::join(&input.path, name);
                     let file = InputState { path, fingerprint: *new, ..input.clone() };
-                    differences.push(Difference { file, is_new: old_of(name).is_none() });
+                    differences.push(Difference::new(file, old_of(name).is_none()));
                 }
             } else {
-                differences.push(Difference { file: input.clone(), is_new: old == MISSING });
+                differences.push(Difference::new(input.clone(), old == MISSING));
             }
         }
         let removed = old_inputs.iter().filter(|(name, _)| !present.inputs.contains_key(*name));
         for (_, input) in removed.filter(|(_, input)| self.is_left_out(position, input, present)) {
             let file = InputState { fingerprint: MISSING, ..input.clone() };
-            differences.push(Difference { file, is_new: false });
+            differences.push(Difference::new(file, false));
         }
         differences
     }
@@ -237,7 +282,7 @@ impl<'a> Stamps<'a> {
         let run = self.resume.study.run_of(earlier.one);
         let is_change = |write: &Write| {
             write.run == earlier.one.run
-                && write.touch == Touch::Changed
+                && write.touch != Touch::Written
                 && write.row.is_none_or(|row| row == earlier.row.identity)
         };
         input.is_in_place
@@ -346,9 +391,15 @@ impl<'a> Stamps<'a> {
             || self.ensemble.executes(path) && !difference.is_new;
         if let Some(write) = present.find(|write| self.is_own(write)) {
             // The file changed while an in-place task ran, which either the task or the user did.
-            let is_recurring =
-                writes.iter().any(|other| other.run != write.run && self.is_own(other));
+            let tries = earlier.row.tries.iter().rev().filter(|one| one.end.is_some());
+            let is_writer = |one: &&Try| writes.iter().any(|other| other.run == one.run);
+            let is_recurring = tries.take_while(is_writer).count() >= LOG_TRIES_MIN;
+            let is_changed_back = difference.is_as_submitted
+                && writes
+                    .iter()
+                    .any(|other| other.run == write.run && other.touch == Touch::Changed);
             let is_input = is_program_or_declared && write.touch == Touch::Changed
+                || is_changed_back && !is_recurring
                 || self.ensemble.has_outputs()
                     && !self.ensemble.is_declared_output(path)
                     && !is_recurring;
@@ -407,6 +458,7 @@ impl<'a> Stamps<'a> {
         for file in &end.touched {
             let writes = self.resume.history().writes.to(&file.path);
             let was_created = writes.iter().any(|write| write.touch == Touch::Written)
+                && writes.iter().any(|write| write.run == earlier.one.run)
                 && file.touch != Touch::Same
                 && (file.touch == Touch::Written || !self.ensemble.executes(&file.path));
             let is_log = self.start.is_single
@@ -475,6 +527,14 @@ impl<'a> Stamps<'a> {
         let later_try = earlier.row.last_planned().filter(|last| last.order > earlier.one.order);
         let restarted_at =
             later_try.map(|last| last.read_at.unwrap_or(study.run_of(last).start.file_time));
+        let owner = self.resume.history().owners.get(&short_digest(&file.path));
+        let owner =
+            owner.map(|index| &study.rows[*index]).filter(|row| row.step == earlier.row.step);
+        let is_taken = owner.is_some_and(|row| {
+            row.last().order > earlier.row.last().order
+                && row.last().end.is_none()
+                && !self.identities.contains(&row.identity)
+        });
         match writer {
             // The task had consumed this file, as `gzip` does, and it exists again.
             _ if file.fingerprint == MISSING => facts.change = Some(Reason::Input(name())),
@@ -483,6 +543,9 @@ impl<'a> Stamps<'a> {
             None if file.fingerprint == UNCOMPARED => {}
             None if self.start.is_in_place && restarted_at.is_some() && modified > restarted_at => {
                 facts.state = RowState::Stopped;
+            }
+            None if is_taken && self.start.is_in_place => {
+                facts.change = Some(Reason::Overwritten(name()))
             }
             None if is_undeclared => facts.change = Some(Reason::Input(name())),
             None if metadata.is_some_and(|metadata| metadata.len() == 0) => {
@@ -582,3 +645,6 @@ fn is_damaged(start: &RunStart, end: &TaskEntry, path: &str) -> bool {
 
 /// How many trailing bytes are checked for zeros. This exceeds the zero padding of a tar archive.
 const ZERO_TAIL_BYTES: u64 = 16 << 10;
+/// A file counts as a log once it has changed during this many tries in a row. Two changes may well
+/// be the user's.
+const LOG_TRIES_MIN: usize = 3;
