@@ -275,7 +275,8 @@ def test_two_rows_of_an_in_place_step_cannot_declare_one_file():
 
 @pytest.mark.parametrize("outputs", ["", "--output {}.x"])
 def test_in_place_steps_are_current_however_far_their_predecessors_were(lab, outputs):
-    shell("echo r > ref; muster submit --in-place --step idx --output ref.i 'sleep 1; cp ref ref.i'")
-    shell(f"muster submit --in-place --step one {outputs} 'cat {{@idx}} > {{}}.x' ::: a b; {IDLE}")
-    shell("muster submit --in-place --step two --output {}.y 'cat ref.i {}.x > {}.y' ::: a b; muster wait .")
+    shell("echo r > ref; muster submit --in-place --step idx --output ref.i 'cp ref ref.i'")
+    shell(f"muster submit --in-place --step one {outputs} 'cat {{@idx}} > {{}}.x' ::: a")
+    until("the step has run", Path("a.x").exists)
+    shell("muster submit --in-place --step two --output {}.y 'cat ref.i {}.x > {}.y' ::: a; muster wait .")
     assert "0 rows to run" in shell("muster retry .").stderr

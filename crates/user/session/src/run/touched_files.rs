@@ -212,8 +212,11 @@ impl<'a> Search<'a> {
 
     /// Returns whether `time` lies between the task's submission (or retry) and its end.
     fn is_during_task(&self, time: FileTime) -> bool {
-        time > self.task.read_at.unwrap_or(self.task.run.start.file_time)
-            && !is_after(time, self.until_ms)
+        time > self.submitted_at() && !is_after(time, self.until_ms)
+    }
+
+    fn submitted_at(&self) -> FileTime {
+        self.task.read_at.unwrap_or(self.task.run.start.file_time)
     }
 
     /// Adds a file if it was written while the task ran. Returns whether the file was added.
@@ -232,6 +235,7 @@ impl<'a> Search<'a> {
         if !is_new && !self.is_during_task(modified) {
             // The user may have changed an input back, after the task had read another version.
             let is_rewritten = is_edited_since
+                && modified > self.submitted_at()
                 && !is_after(modified, self.task.run.start.to_file_clock(wall_ms()))
                 && original == Some(read());
             if let Some(fingerprint) = original.filter(|_| is_rewritten) {
@@ -255,9 +259,10 @@ impl<'a> Search<'a> {
     /// could be recorded, for example by `rm out/*` before `muster wait`. This is assumed if the
     /// directory changed after the task ended, but contains no file newer than the submit.
     fn add_if_cleared(&mut self, path: &str, directory: &Metadata, files: &[(String, Metadata)]) {
-        let submitted_at = self.task.read_at.unwrap_or(self.task.run.start.file_time);
         if is_after((directory.mtime(), directory.mtime_nsec()), self.until_ms + CLOCK_SKEW_MS)
-            && files.iter().all(|(_, file)| (file.ctime(), file.ctime_nsec()) <= submitted_at)
+            && files
+                .iter()
+                .all(|(_, file)| (file.ctime(), file.ctime_nsec()) <= self.submitted_at())
         {
             self.touched.push(TouchedFile {
                 path: path.to_owned(),
