@@ -26,7 +26,9 @@ use muster_study::records::submitted_tasks::{SubmittedTasks, sync_runs};
 use muster_study::study::{History, Standings};
 
 use crate::args::values::parse_cores;
-use crate::args::{MasterAddressArgs, ParseRecorded, RECONNECT_TIMEOUT, ReceiveArgs, RunName};
+use crate::args::{
+    MasterAddressArgs, ParseRecorded, RECONNECT_TIMEOUT, ReceiveArgs, RunName, has_steps,
+};
 use crate::output::{PrintStyle, RunPrinter, StreamFormat, print, print_note, shell_quote};
 use crate::receive::{People, WaitSelection, Waiter, worse};
 use crate::runtime::runtime;
@@ -91,6 +93,8 @@ struct Retry<'a> {
     runtime: &'a Runtime,
     /// The connection and the master's name, unless only local runs are retried.
     master: Option<(&'a Client, &'a str)>,
+    /// Whether a dry run does without its project.
+    is_offline: bool,
     parse_run: ParseRecorded,
     /// The earlier task of each new task that has one.
     retried: NewNumbers,
@@ -107,13 +111,25 @@ struct Retry<'a> {
 pub fn retry(args: &RetryArgs, parse_run: ParseRecorded) -> Result<ExitCode, CommandError> {
     let runtime = runtime()?;
     let master = selection::master_for(args)?;
-    let name = master.as_ref().map(MasterAddressArgs::name).transpose()?;
-    let client = master.as_ref().map(|master| runtime.block_on(master.connect(RECONNECT_TIMEOUT)));
-    let client = client.transpose()?;
+    let connect = |master: MasterAddressArgs| -> Result<_, CommandError> {
+        let name = master.name()?;
+        Ok((runtime.block_on(master.connect(RECONNECT_TIMEOUT))?, name))
+    };
+    let (connection, is_offline) = match master.map(connect).transpose() {
+        Err(_) if args.dry_run && args.is_of_directory() && has_steps(&[])? => {
+            eprintln!(
+                " the project does not answer, so only named steps and downloaded results are known"
+            );
+            (None, true)
+        }
+        connection => (connection?, false),
+    };
+    let (client, name) = connection.unzip();
     let mut retry = Retry {
         args,
         runtime: &runtime,
         master: client.as_ref().zip(name.as_deref()),
+        is_offline,
         parse_run,
         retried: NewNumbers::new(),
         new_tasks: TaskSet::default(),
@@ -276,6 +292,11 @@ impl Retry<'_> {
 }
 
 impl RetryArgs {
+    /// Returns whether only `.` or names of steps are selected.
+    fn is_of_directory(&self) -> bool {
+        self.tasks.iter().all(|text| text.starts_with(['.', '@']))
+    }
+
     fn changes(&self) -> OptionChanges {
         OptionChanges {
             cores_milli: self.cores,

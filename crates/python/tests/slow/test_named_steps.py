@@ -7,7 +7,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from conftest import shell, until
+from conftest import running_site, shell, until
 
 MUSTER = os.environ.get("MUSTER_BIN", "muster")
 UPDATE = "muster retry . && muster wait ."
@@ -223,13 +223,29 @@ def test_two_in_place_readers_of_one_output_stay_current(lab):
 IDLE = "until ! muster status . | grep -q unfinished; do sleep 0.1; done; sleep 0.1"
 
 
-@pytest.mark.parametrize("outputs", ["", "--output {}.o"])
-def test_an_input_that_is_changed_back_before_the_download_counts(lab, tmp_path, outputs):
-    job = f"until [ -e {tmp_path}/go ]; do sleep 0.02; done; cat in > {{}}.o"
-    shell(f"echo 1 > in; muster submit --in-place --step one {outputs} '{job}' ::: a b")
-    shell(f"echo 2 > in; touch {tmp_path}/go; {IDLE}; echo 1 > in; muster wait .; {UPDATE}")
-    assert shell("cat a.o b.o").stdout == "1\n1\n"
-    assert "0 rows to run" in shell("echo 1 > in; muster retry .").stderr
+@pytest.mark.parametrize("download", ["muster wait .", "true"])
+def test_an_input_that_is_changed_back_before_the_download_is_a_doubt(lab, tmp_path, download):
+    step = f"muster submit --in-place --step one --output {{}}.o 'until [ -e {tmp_path}/go ]; do sleep 0.02; done; cat in > {{}}.o' ::: a b"
+    shell(f"echo 1 > in; {step}; echo 2 > in; touch {tmp_path}/go; {IDLE}; echo 1 > in; sleep 0.1; {download}")
+
+    assert "in was rewritten" in shell("muster retry .", status=1).stderr
+
+    shell("muster wait .; rm a.o; " + step.replace("submit", "submit --keep-outdated"))
+    assert shell("muster wait .; echo 1 > in; cat a.o b.o").stdout == "1\n2\n"
+    assert "0 rows to run, 2 kept" in shell("muster retry .").stderr
+
+
+def test_a_local_step_follows_an_input_that_was_changed_back_meanwhile(tmp_path):
+    Path("in").write_text("1\n")
+    Path("gate").write_text(f"touch {tmp_path}/began; until [ -e {tmp_path}/go-$1 ]; do sleep 0.02; done")
+    run = subprocess.Popen([MUSTER, "run", "--step", "one", "-j1", "sh gate {}; cat in > {}.o", ":::", "a", "b"])
+    until("the first row runs", (tmp_path / "began").exists)
+    shell(f"echo 2 > in; touch {tmp_path}/go-a")
+    until("the first row is recorded", lambda: "1 done" in shell("muster status .").stdout)
+    shell(f"echo 1 > in; touch {tmp_path}/go-b")
+    assert run.wait(timeout=240) == 0
+
+    assert shell("muster retry .; cat a.o b.o").stdout == "1\n1\n"
 
 
 def test_a_row_waits_only_for_its_own_sample_before_the_download(lab):
@@ -280,3 +296,30 @@ def test_in_place_steps_are_current_however_far_their_predecessors_were(lab, out
     until("the step has run", Path("a.x").exists)
     shell("muster submit --in-place --step two --output {}.y 'cat ref.i {}.x > {}.y' ::: a; muster wait .")
     assert "0 rows to run" in shell("muster retry .").stderr
+
+
+@pytest.mark.parametrize("place", ["", "--in-place"])
+@pytest.mark.parametrize("dismissed", ["2", "2,4"])
+def test_a_dismissed_sample_returns_with_its_correction(lab, place, dismissed):
+    shell("echo a > a.fq; echo b > b.fq; printf 's,fq\\na,a.fq\\nb,typo\\n' > t.csv")
+    shell(f"muster submit {place} --step one --from-csv t.csv --output {{s}}.x 'cat {{fq}} > {{s}}.x'")
+    shell(f"muster submit {place} --step two --from-csv t.csv --output {{s}}.y cp {{s}}.x {{s}}.y")
+    shell(f"muster submit {place} --step merge --output all 'cat {{@two}} > all'; muster wait .", status=1)
+    shell(f"muster wait --discard {dismissed}; {UPDATE}", status=int(dismissed == "2"))
+
+    shell(f"sed -i s/typo/b.fq/ t.csv; {UPDATE}")
+
+    assert Path("all").read_text() == "a\nb\n"
+    assert "0 rows to run, 5 kept" in shell("muster retry .").stderr
+
+
+def test_a_dry_run_needs_no_project():
+    with running_site():
+        shell("echo 1 > in; muster submit --wait --step one --output o cp in o")
+    assert shell("echo 2 > in; muster retry . --dry-run").stdout == "one: in has changed\n"
+
+
+def test_a_retry_records_a_new_order_of_rows():
+    merge = "muster run --step merge --output all 'cat {@one} > all'"
+    shell(f"printf 'a\\nb\\n' > list; muster run --step one --output {{}}.x 'echo {{}} > {{}}.x' :::: list; {merge}")
+    assert shell(f"printf 'b\\na\\n' > list; muster retry .; {merge}; cat all").stdout == "b\na\n"

@@ -71,7 +71,7 @@ impl StartBound {
         }
     }
 
-    /// Notes that the last try of a row no longer counts, so that the row may start again.
+    /// Notes that a row is no longer wanted, so that it may start again if it returns.
     pub fn on_remove(&mut self, output: &str) {
         if let Some(last) = self.tries.get_mut(output) {
             last.definition.clear();

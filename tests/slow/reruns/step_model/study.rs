@@ -66,8 +66,6 @@ pub struct Row {
     pub command: String,
     /// The command, the arguments, and the versions of the files that no task makes.
     pub definition: String,
-    /// The files that the row reads.
-    pub files: Vec<String>,
     /// The outputs of the rows that this row waits for, sorted.
     pub predecessors: Vec<String>,
 }
@@ -185,8 +183,7 @@ impl Study {
             command = format!("LEVEL={} {command}", step.parameter);
         }
         let files = inputs.iter().map(String::as_str).chain([step.name, step.declared_input()]);
-        let files = Vec::from_iter(files.map(str::to_owned));
-        let versions = Vec::from_iter(files.iter().filter_map(|file| self.versions.get(file)));
+        let versions = Vec::from_iter(files.filter_map(|file| self.versions.get(file)));
         let mut predecessors = match step.predecessor {
             Some(earlier) if step.waits_for_all => self.outputs(earlier),
             Some(_) => inputs.clone(),
@@ -194,7 +191,7 @@ impl Study {
         };
         predecessors.sort();
         let definition = format!("{command} {versions:?}");
-        Row { output: step.output(sample.name), command, definition, files, predecessors }
+        Row { output: step.output(sample.name), command, definition, predecessors }
     }
 
     /// Returns the files that the command of a row names as its inputs.

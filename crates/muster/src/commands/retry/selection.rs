@@ -54,8 +54,7 @@ pub(super) fn master_for(args: &RetryArgs) -> Result<Option<MasterAddressArgs>, 
         let master = name.open(&state)?.start.master;
         return Ok((!master.is_empty()).then(|| args.master.named(&master)));
     }
-    let is_of_directory = args.tasks.iter().all(|text| text.starts_with(['.', '@']));
-    Ok((!is_of_directory || !is_local_study()?).then(|| args.master.clone()))
+    Ok((!args.is_of_directory() || !is_local_study()?).then(|| args.master.clone()))
 }
 
 impl Retry<'_> {

@@ -87,7 +87,8 @@ impl Retry<'_> {
     ) -> Result<Vec<Command>, CommandError> {
         let mut commands = Vec::new();
         let mut refused = BTreeSet::new();
-        let planner = Replanner::new(self.runtime, self.master, self.parse_run, &resume.study);
+        let mut planner = Replanner::new(self.runtime, self.master, self.parse_run, &resume.study);
+        planner.is_offline = self.is_offline;
         for retry in std::mem::take(steps) {
             let run = &resume.study.runs[resume.study.steps[retry.step].run];
             let subject = resume.study.describe_step(retry.step);

@@ -12,7 +12,6 @@ use std::collections::{BTreeSet, HashMap};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 
-use muster_host::clock::wall_ms;
 use muster_plan::command_files::Listings;
 use muster_store::glob::is_pattern;
 use muster_study::digest::short_digest;
@@ -212,11 +211,8 @@ impl<'a> Search<'a> {
 
     /// Returns whether `time` lies between the task's submission (or retry) and its end.
     fn is_during_task(&self, time: FileTime) -> bool {
-        time > self.submitted_at() && !is_after(time, self.until_ms)
-    }
-
-    fn submitted_at(&self) -> FileTime {
-        self.task.read_at.unwrap_or(self.task.run.start.file_time)
+        time > self.task.read_at.unwrap_or(self.task.run.start.file_time)
+            && !is_after(time, self.until_ms)
     }
 
     /// Adds a file if it was written while the task ran. Returns whether the file was added.
@@ -230,21 +226,12 @@ impl<'a> Search<'a> {
         // times.
         let is_new = original.is_none()
             && (is_named || self.is_during_task((metadata.ctime(), metadata.ctime_nsec())));
-        let is_edited_since = is_after(modified, self.until_ms + CLOCK_SKEW_MS);
-        let read = || fingerprint::of_file(&self.task.run.start.locate(&path), metadata, None);
         if !is_new && !self.is_during_task(modified) {
-            // The user may have changed an input back, after the task had read another version.
-            let is_rewritten = is_edited_since
-                && modified > self.submitted_at()
-                && !is_after(modified, self.task.run.start.to_file_clock(wall_ms()))
-                && original == Some(read());
-            if let Some(fingerprint) = original.filter(|_| is_rewritten) {
-                self.touched.push(TouchedFile { path, fingerprint, touch: Touch::Changed });
-            }
-            return is_rewritten;
+            return false;
         }
-        let mut fingerprint = read();
-        if is_named && is_edited_since {
+        let mut fingerprint =
+            fingerprint::of_file(&self.task.run.start.locate(&path), metadata, None);
+        if is_named && is_after(modified, self.until_ms + CLOCK_SKEW_MS) {
             // The file was edited after the task ended, so record a fingerprint that cannot match.
             fingerprint = !fingerprint;
         }
@@ -259,10 +246,9 @@ impl<'a> Search<'a> {
     /// could be recorded, for example by `rm out/*` before `muster wait`. This is assumed if the
     /// directory changed after the task ended, but contains no file newer than the submit.
     fn add_if_cleared(&mut self, path: &str, directory: &Metadata, files: &[(String, Metadata)]) {
+        let submitted_at = self.task.read_at.unwrap_or(self.task.run.start.file_time);
         if is_after((directory.mtime(), directory.mtime_nsec()), self.until_ms + CLOCK_SKEW_MS)
-            && files
-                .iter()
-                .all(|(_, file)| (file.ctime(), file.ctime_nsec()) <= self.submitted_at())
+            && files.iter().all(|(_, file)| (file.ctime(), file.ctime_nsec()) <= submitted_at)
         {
             self.touched.push(TouchedFile {
                 path: path.to_owned(),

@@ -45,7 +45,7 @@ pub fn redirected_files(planned: &PlannedTask) -> impl Iterator<Item = String> {
 }
 
 /// Returns the destinations of the files to which a task's shell command appends.
-pub(crate) fn appended_files(planned: &PlannedTask) -> impl Iterator<Item = String> {
+pub fn appended_files(planned: &PlannedTask) -> impl Iterator<Item = String> {
     let words = planned.command.contains(">>").then(|| nested_words(&planned.command));
     let targets =
         words.into_iter().flatten().filter(|word| word.redirection == Some(Redirection::Append));

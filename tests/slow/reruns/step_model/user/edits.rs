@@ -55,22 +55,17 @@ impl User<'_, '_> {
     }
 
     fn edit_file(&mut self, file: &str) {
+        if self.study.is_in_place && !self.is_downloaded {
+            // An in-place task may read a version that no command has seen. If the file is changed
+            // back before the download, only the user can say what is right.
+            self.earlier_values.remove(file);
+            return self.write_new_version(file);
+        }
         let version = self.next_value(file, self.study.versions[file].clone());
         self.write_file(file, version);
     }
 
     fn write_file(&mut self, file: &str, version: String) {
-        // Nobody can tell which version an in-place task has read, until its result is downloaded.
-        if self.study.is_in_place && !self.is_downloaded {
-            for row in self
-                .study
-                .all_rows()
-                .iter()
-                .filter(|row| row.files.iter().any(|other| other == file))
-            {
-                self.bound.on_remove(&row.output);
-            }
-        }
         self.study.versions.insert(file.to_owned(), version);
         self.terminal.shell(&self.study.file_command(file));
     }

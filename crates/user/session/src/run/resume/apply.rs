@@ -467,8 +467,12 @@ impl Resume {
             }
         }
         step.notes.forgotten = gone.len() as u64;
+        // Their order counts too, because `{@NAME}` follows it.
+        let mut later = step.identities.iter();
+        let mut recorded = step.replaced.iter().flat_map(|step| study.rows_of_step(*step));
+        let has_other_rows = !recorded.all(|row| later.any(|identity| *identity == row.identity));
         plan.adoption.is_redefined =
-            leaves_out || !gone.is_empty() || plan.start.step.is_some() && step.retry.is_none();
+            leaves_out || has_other_rows || plan.start.step.is_some() && step.retry.is_none();
         plan.adoption.outdated = corrected;
         Ok(())
     }

@@ -1,20 +1,25 @@
-//! Finds what Muster cannot know about rows that declare no outputs, and about files that no command
-//! names.
+//! Finds what Muster cannot know about rows that run in place or declare no outputs, and about files
+//! that no command names.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt as _;
 
+use muster_host::clock::wall_ms;
 use muster_study::decision::RowState;
 use muster_study::digest::short_digest;
 use muster_study::dirs;
-use muster_study::fingerprint::{MISSING, UNCOMPARED};
+use muster_study::file_time::{FileTime, is_after};
+use muster_study::fingerprint::{self, MISSING, Touch, UNCOMPARED};
 use muster_study::paths::with_directories;
-use muster_study::records::planned_outputs::{declared_files, redirected_files};
+use muster_study::records::planned_outputs::{appended_files, declared_files, redirected_files};
 use muster_study::records::recorded_run::EntryReader;
 use muster_study::records::run_record::{PlannedTask, RunStart};
 use muster_study::records::snapshots;
 use muster_study::records::submitted_tasks::RunPart;
 use muster_study::study::Row;
 
+use super::stamps::RecordedTry;
 use super::{PlannedStep, Resume};
 use crate::FileError;
 
@@ -24,6 +29,8 @@ pub(super) struct Doubts<'a> {
     step: &'a PlannedStep,
     /// The lost files of each run, by its index.
     lost_files: HashMap<usize, Vec<String>>,
+    /// The modification times of the inputs, by their paths.
+    modified: HashMap<String, Option<FileTime>>,
 }
 
 /// For the digest of some arguments or of a file, the unnamed rows that have or write them.
@@ -31,7 +38,7 @@ pub(super) type SimilarRows = HashMap<u64, Vec<usize>>;
 
 impl<'a> Doubts<'a> {
     pub fn new(resume: &'a Resume, step: &'a PlannedStep) -> Doubts<'a> {
-        Doubts { resume, step, lost_files: HashMap::new() }
+        Doubts { resume, step, lost_files: HashMap::new(), modified: HashMap::new() }
     }
 
     /// Returns why Muster cannot tell whether to run a row, if it cannot.
@@ -72,6 +79,58 @@ impl<'a> Doubts<'a> {
             | RowState::Failed
             | RowState::Stopped => Ok(None),
         }
+    }
+
+    /// Describes an input that was rewritten with its old contents before an in-place success was
+    /// downloaded. Nobody has seen which versions it had in between.
+    pub fn about_inputs(&mut self, earlier: &RecordedTry<'_>) -> Option<Box<str>> {
+        let run = self.resume.study.run_of(earlier.one);
+        let history = self.resume.history();
+        let ensemble = &self.step.plan.ensemble;
+        // Without declared outputs, the task itself may have written any file that it names.
+        if !run.start.is_in_place
+            || !ensemble.has_outputs()
+            || run.acceptance(earlier.row.identity, earlier.one.planned).is_some()
+        {
+            return None;
+        }
+        let submitted = earlier.one.read_at.unwrap_or(run.start.file_time);
+        let seen_ms = earlier
+            .end
+            .as_ref()
+            .map_or_else(wall_ms, |end| end.delivered_ms.saturating_sub(FILE_CLOCK_LAG_MS));
+        let mut is_rewritten = |path: &String| {
+            let read = || run.start.locate(path).metadata().ok().filter(Metadata::is_file);
+            let modified = *self
+                .modified
+                .entry(path.clone())
+                .or_insert_with(|| read().map(|file| (file.mtime(), file.mtime_nsec())));
+            modified.is_some_and(|time| {
+                time > submitted && !is_after(time, run.start.to_file_clock(seen_ms))
+            }) && !ensemble.is_declared_output(path)
+                && !history.owners.contains_key(&short_digest(path))
+                && !history.own_files.contains(path)
+                && !redirected_files(&earlier.planned)
+                    .chain(appended_files(&earlier.planned))
+                    .any(|target| run.start.recorded_text(&target) == *path)
+                && history
+                    .writes
+                    .to(path)
+                    .iter()
+                    .all(|write| write.touch != Touch::Written && write.run <= earlier.one.run)
+        };
+        let sets = earlier.planned.files.iter().chain(run.shared_files(earlier.planned.read_at));
+        let mut inputs =
+            sets.flat_map(|files| files.inputs.values()).filter(|input| input.is_in_place);
+        let input = inputs.find(|input| {
+            is_rewritten(&input.path)
+                && fingerprint::of_path(&run.start.locate(&input.path)) == input.fingerprint
+        })?;
+        Some(format!(
+            "{} was rewritten before the result was downloaded, so the task may have read another \
+             version; delete the output and repeat the command, or accept it with --keep-outdated",
+            input.path
+        ).into())
     }
 
     /// Describes a later row that may be the correction of an unsuccessful row.
@@ -245,3 +304,5 @@ fn is_hidden(path: &str) -> bool {
 
 /// How many later rows with the same arguments or file are compared with one row.
 const SIMILAR_ROWS_MAX: usize = 64;
+/// How far file times may lag behind the clock. An edit just after a download must not seem earlier.
+const FILE_CLOCK_LAG_MS: u64 = 50;

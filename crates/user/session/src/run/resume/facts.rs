@@ -84,6 +84,14 @@ impl<'a> Gatherer<'a> {
             Some(_) | None => self.state_by_log(position, row, one.zip(end.as_ref())),
         };
         facts.wish = self.wish_for(row, facts.state);
+        // A sample that the user has given up returns with all its steps.
+        if let Some((row, retry)) = row.zip(self.step.retry.as_ref())
+            && row.is_dismissed()
+            && (row.step, retry.reach) == (retry.step, Reach::Whole)
+            && self.resume.has_repaired_predecessor(self.step, position + 1, row)?
+        {
+            facts.wish = Wish::Update;
+        }
         let is_logged = self.step.logged.is_final && !facts.is_pending;
         if facts.wish == Wish::Leave || is_logged {
             return Ok(facts);
@@ -108,11 +116,11 @@ impl<'a> Gatherer<'a> {
             facts.deleted = self.missing_output(position);
         }
         if let Some(row) = row.filter(|_| facts.wish == Wish::Update) {
-            facts.doubt = self.doubts.about(row, facts.state, &mut self.reader)?;
+            facts.doubt = self.doubts.about(row, facts.state, &mut self.reader)?.or(facts.doubt);
         }
         if facts.state != RowState::Succeeded
             && facts.state != RowState::Unfinished
-            && let Some(path) = self.stamps.find_abandoned_input(position)
+            && let Some(path) = self.stamps.find_abandoned_input(position)?
         {
             let advice = "dismiss this row too with `muster wait --discard`, or delete the file";
             facts.doubt = Some(
@@ -243,6 +251,9 @@ impl<'a> Gatherer<'a> {
                 self.has_other_predecessors(position, earlier).then_some(Reason::Predecessor)
             })
             .or_else(|| self.stamps.find_change(position, earlier));
+        if facts.state == RowState::Succeeded && facts.change.is_none() {
+            facts.doubt = self.doubts.about_inputs(earlier);
+        }
         if facts.state == RowState::Unfinished && self.has_other_options(position, earlier) {
             facts.change.get_or_insert(Reason::Options);
         }

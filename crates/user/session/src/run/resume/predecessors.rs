@@ -269,6 +269,48 @@ impl Resume {
         !start.follows_files || tasks.any(|task| self.present_task(task).is_none())
     }
 
+    /// Returns the declared outputs of the predecessors of a step's row `number`.
+    pub(super) fn awaited_files(
+        &self,
+        step: &PlannedStep,
+        number: u64,
+    ) -> Result<HashSet<String>, FileError> {
+        let tasks = step
+            .plan
+            .ensemble
+            .dependencies_of(number)
+            .flat_map(|one| tasks_of((one.first, one.last)));
+        Ok(self.with_outputs(tasks.collect())?.into_iter().flat_map(|(_, files)| files).collect())
+    }
+
+    /// Returns whether `row`, which is the step's row `number`, has failed with a predecessor of its
+    /// own, and that predecessor has been corrected or submitted again.
+    pub(super) fn has_repaired_predecessor(
+        &self,
+        step: &PlannedStep,
+        number: u64,
+        row: &Row,
+    ) -> Result<bool, FileError> {
+        let one = row.current();
+        let dependencies = self.study.run_of(one).start.dependencies.iter();
+        let each = dependencies.filter(|all| matches!(all, TaskDependency::Each(_)));
+        for task in each.filter_map(|all| Some(all.of_task(one.number?)?.first)) {
+            if let Some(old) = self.row_of(task)
+                && self.try_of(task).is_some_and(Try::is_unsuccessful)
+            {
+                let files = recorded_outputs(&self.study, old, &mut EntryReader::default())?;
+                let awaited = self.awaited_files(step, number)?;
+                let is_resubmitted = old.is_wanted() && old.current().order > one.order;
+                if is_resubmitted
+                    || old.is_dismissed() && files.iter().any(|file| awaited.contains(file))
+                {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns the task that stands for `task` now, or `None` if its row is no longer wanted.
     fn present_task(&self, task: TaskId) -> Option<TaskId> {
         self.row_of(task).map_or(Some(task), |row| self.task_of_row(row))

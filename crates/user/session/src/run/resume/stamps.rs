@@ -26,6 +26,7 @@ use muster_study::writes::Write;
 
 use super::summarised_inputs::SummarisedInputs;
 use super::{PlannedStep, Reach, Resume, ResumeNotes};
+use crate::FileError;
 
 /// A try with its entries in the record.
 pub(super) struct RecordedTry<'a> {
@@ -68,7 +69,7 @@ struct Difference {
     /// The file as it is now.
     file: InputState,
     is_new: bool,
-    /// Whether the file has been written since, and has its contents of that time again.
+    /// Whether the file had other contents while the task ran, and has been changed back.
     is_as_submitted: bool,
 }
 
@@ -166,11 +167,11 @@ impl<'a> Stamps<'a> {
     }
 
     /// Returns an input of the row at `position` that an unsuccessful, dismissed row has left behind.
-    pub fn find_abandoned_input(&mut self, position: u64) -> Option<String> {
+    pub fn find_abandoned_input(&mut self, position: u64) -> Result<Option<String>, FileError> {
         let study = &self.resume.study;
         let history = self.resume.history();
         if !history.has_dismissed {
-            return None;
+            return Ok(None);
         }
         let is_abandoned = |row: &Row| {
             row.is_dismissed()
@@ -192,10 +193,17 @@ impl<'a> Stamps<'a> {
         };
         let own = self.fingerprinter.read(self.ensemble, Some(position));
         let shared = self.fingerprinter.read(self.ensemble, None);
-        let mut inputs = own.inputs.into_values().chain(shared.inputs.into_values());
-        inputs
-            .find(|input| is_left(input) && self.start.locate(&input.path).exists())
-            .map(|input| input.path)
+        let inputs = own.inputs.into_values().chain(shared.inputs.into_values());
+        for input in
+            inputs.filter(|input| is_left(input) && self.start.locate(&input.path).exists())
+        {
+            if !self.is_own_output(position, &input.path)
+                && !self.resume.awaited_files(self.step, position + 1)?.contains(&input.path)
+            {
+                return Ok(Some(input.path));
+            }
+        }
+        Ok(None)
     }
 
     fn read_files(&mut self, position: Option<u64>) -> FileSet {
@@ -282,7 +290,7 @@ impl<'a> Stamps<'a> {
         let run = self.resume.study.run_of(earlier.one);
         let is_change = |write: &Write| {
             write.run == earlier.one.run
-                && write.touch != Touch::Written
+                && write.touch == Touch::Changed
                 && write.row.is_none_or(|row| row == earlier.row.identity)
         };
         input.is_in_place
@@ -394,12 +402,8 @@ impl<'a> Stamps<'a> {
             let tries = earlier.row.tries.iter().rev().filter(|one| one.end.is_some());
             let is_writer = |one: &&Try| writes.iter().any(|other| other.run == one.run);
             let is_recurring = tries.take_while(is_writer).count() >= LOG_TRIES_MIN;
-            let is_changed_back = difference.is_as_submitted
-                && writes
-                    .iter()
-                    .any(|other| other.run == write.run && other.touch == Touch::Changed);
             let is_input = is_program_or_declared && write.touch == Touch::Changed
-                || is_changed_back && !is_recurring
+                || difference.is_as_submitted && !is_recurring
                 || self.ensemble.has_outputs()
                     && !self.ensemble.is_declared_output(path)
                     && !is_recurring;
