@@ -199,7 +199,7 @@ impl Verdict {
             return None;
         }
         // A merge that has failed with one of its samples is still wanted without that sample.
-        let tries = study.wanted_rows().map(Row::current).filter(|one| one.is_unsuccessful());
+        let tries = study.rows.iter().map(Row::current).filter(|one| one.is_unsuccessful());
         let runs = BTreeSet::from_iter(tries.map(|one| one.run));
         let starts = runs.iter().map(|run| &study.runs[*run].start);
         let failed = BTreeSet::from_iter(starts.clone().map(|start| start.command));

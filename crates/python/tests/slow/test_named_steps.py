@@ -323,3 +323,28 @@ def test_a_retry_records_a_new_order_of_rows():
     merge = "muster run --step merge --output all 'cat {@one} > all'"
     shell(f"printf 'a\\nb\\n' > list; muster run --step one --output {{}}.x 'echo {{}} > {{}}.x' :::: list; {merge}")
     assert shell(f"printf 'b\\na\\n' > list; muster retry .; {merge}; cat all").stdout == "b\na\n"
+
+
+@pytest.mark.parametrize("command", ["run", "submit"])
+@pytest.mark.parametrize("receive", ["muster wait .", IDLE])
+def test_a_wildcard_does_not_match_the_copies_of_repaired_failures(lab, command, receive):
+    shell("mkdir out; echo a > a.in; echo b > b.in")
+    shell(f"muster {command} --step one --output out/{{}}.x 'cp {{}}.in out/{{}}.x; ! grep -q bad {{}}.in' ::: a b")
+    shell(f"muster {command} --step merge --output all 'cat out/* > all'; muster wait .")
+    shell(f"echo bad > b.in; muster retry .; {receive}; echo c > b.in; {UPDATE}")
+    assert Path("all").read_text() == "a\nc\n"
+    shell(f"echo d > a.in; {UPDATE}")
+    assert Path("all").read_text() == "d\nc\n"
+
+
+@pytest.mark.parametrize("place", ["", "--in-place"])
+def test_a_dismissed_sample_returns_with_its_input(lab, place):
+    shell(f"echo a > a.in; echo 'cat $1 > $2' > job; muster submit {place} --step one --output {{}}.x sh job {{}}.in {{}}.x ::: a b")
+    shell(f"muster submit {place} --step two --output {{}}.y cp {{}}.x {{}}.y ::: a b")
+    shell(f"muster submit {place} --step merge --output all 'cat {{@two}} > all'; muster wait .; muster wait --discard 2,4")
+    assert "--discard" not in shell("muster wait .", status=1).stderr
+    assert shell(f"echo >> job; {UPDATE}; cat all").stdout.endswith("\na\n")
+
+    shell(f"echo b > b.in; {UPDATE}")
+
+    assert Path("all").read_text() == "a\nb\n"

@@ -160,6 +160,7 @@ impl RunPlan {
     /// Fails if the record cannot be written.
     pub fn record_without_tasks(&mut self) -> Result<(), CommandError> {
         self.adoption.leftovers.write()?;
+        self.adoption.outdated_files.move_aside()?;
         if self.adoption.is_redefined {
             super::submitter::create_record(self)?.add(&[RunEntry::Exit(0)])?;
         }

@@ -84,6 +84,10 @@ impl Applier<'_> {
             self.step.plan.adoption.is_redefined |=
                 !runs && row.is_none_or(|row| !row.is_wanted()) && facts.wish != Wish::Leave;
         }
+        let start = &self.step.plan.start;
+        if let Some(row) = row.filter(|_| start.step.is_some() && !start.is_in_place) {
+            self.resume.plan_leftovers(self.step, row, runs, &mut self.reader)?;
+        }
         let position = position as u64;
         match action {
             Action::Run(reason) => return self.run(position, row, &reason),

@@ -171,6 +171,29 @@ impl Resume {
         Ok(())
     }
 
+    /// Has the files moved aside that the repeated failures of a named row have left beside its
+    /// results, such as `out.t7`. A later step's wildcard would take them for results.
+    pub(super) fn plan_leftovers(
+        &self,
+        step: &mut PlannedStep,
+        row: &Row,
+        runs: bool,
+        reader: &mut EntryReader,
+    ) -> Result<(), FileError> {
+        // The row may continue from the files of its last try.
+        let is_last_spared = !runs || step.plan.ensemble.has_checkpoints();
+        let repeated = &row.tries[..row.tries.len() - usize::from(is_last_spared)];
+        for one in repeated.iter().filter(|one| one.is_unsuccessful()) {
+            let Some(offset) = one.end else { continue };
+            let end = reader.end(self.study.run_of(one), offset)?;
+            let suffix = end.task.to_string();
+            let paths = end.touched.into_iter().map(|file| file.path);
+            let renamed = paths.filter(|path| path.rsplit('.').take(2).any(|part| part == suffix));
+            step.plan.adoption.outdated_files.0.extend(renamed.map(|path| (path, (0, 0))));
+        }
+        Ok(())
+    }
+
     /// Returns the files that a stopped task has returned, if they include a checkpoint and are all
     /// unchanged. A checkpoint that does not match the outputs would give a wrong result.
     fn saved_files(

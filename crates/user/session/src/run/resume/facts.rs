@@ -88,7 +88,8 @@ impl<'a> Gatherer<'a> {
         if let Some((row, retry)) = row.zip(self.step.retry.as_ref())
             && row.is_dismissed()
             && (row.step, retry.reach) == (retry.step, Reach::Whole)
-            && self.resume.has_repaired_predecessor(self.step, position + 1, row)?
+            && (self.resume.has_repaired_predecessor(self.step, position + 1, row)?
+                || self.has_new_input(position, row)?)
         {
             facts.wish = Wish::Update;
         }
@@ -142,6 +143,14 @@ impl<'a> Gatherer<'a> {
             None => {}
         }
         Ok(facts)
+    }
+
+    /// Returns whether a file that only this row reads has changed or appeared since its last try.
+    fn has_new_input(&mut self, position: u64, row: &'a Row) -> Result<bool, FileError> {
+        let one = row.current();
+        let Some(offset) = one.planned else { return Ok(false) };
+        let planned = self.reader.planned(self.resume.study.run_of(one), offset)?;
+        Ok(self.stamps.has_own_change(position, &RecordedTry { row, one, planned, end: None }))
     }
 
     /// Returns the try that a row is judged by. A retry takes the row's state as it is. A repeated

@@ -140,6 +140,17 @@ impl<'a> Stamps<'a> {
         change.map(|path| Reason::Input(path.into()))
     }
 
+    /// Like [`Stamps::find_change`], for the files that are not shared with other rows or made by tasks.
+    pub fn has_own_change(&mut self, position: u64, earlier: &RecordedTry<'_>) -> bool {
+        let files = self.read_files(Some(position));
+        let change = self.first_change(position, earlier, earlier.planned.files.as_ref(), &files);
+        let history = self.resume.history();
+        change.is_some_and(|path| {
+            !history.owners.contains_key(&short_digest(&path))
+                && history.writes.to(&path).iter().all(|write| write.touch != Touch::Written)
+        })
+    }
+
     /// Returns a file that the user had sent to `earlier` by its name, and that no longer exists.
     pub fn find_lost_input(&self, position: u64, earlier: &RecordedTry<'_>) -> Option<LostInput> {
         let shared = self.resume.study.run_of(earlier.one).shared_files(earlier.planned.read_at);
