@@ -80,6 +80,39 @@ fn m10_a_wait_across_a_restore_downloads_the_results_that_later_tasks_have_read(
 }
 
 #[test]
+fn m10_a_workflow_across_a_restore_does_not_mix_results() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let gate = fixture.path("gate");
+    let held = format!("until test -e {}; do sleep 0.05; done", gate.display());
+    let random = "od -N8 /dev/urandom";
+    let rules = format!("a:\n\t{random} > a\nb: a\n\t{random} > b\nc: b\n\t{held}; cp b c\n");
+    fixture.write("Makeflow", &rules);
+    let workflow = Running::start(fixture.muster("makeflow --on p -r 2"));
+    let await_tasks = |state: &str, count: u64| {
+        until_true(state, LONG, || {
+            fixture.run("status --project p --json", SOON).ended_with(0).json()["tasks"][state]
+                == count
+        });
+    };
+    await_tasks("submitted", 3);
+    back_up(&fixture, &mut master);
+    let mut worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    await_tasks("delivered", 2);
+    worker.kill();
+
+    let mut master = restore(&fixture, master, "--take-over");
+    fs::write(&gate, "").expect("the gate opens");
+    let _worker = Daemon::worker(&fixture, "fresh", &master.address(), 1);
+    let stopped = workflow.finish(LONG).ended_with(1);
+    assert!(stopped.stderr.contains("after a restore"), "{}", stopped.stderr);
+
+    fixture.run("makeflow --on p -r 2", LONG).ended_with(0);
+    let read = |name: &str| fs::read_to_string(fixture.work().join(name)).expect("a result");
+    assert_eq!(read("c"), read("b"));
+}
+
+#[test]
 fn commands_report_the_tasks_that_a_restore_has_lost() {
     for option in ["--take-over", ""] {
         let fixture = Fixture::new();

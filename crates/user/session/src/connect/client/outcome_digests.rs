@@ -50,6 +50,11 @@ impl OutcomeDigests {
         has_changed
     }
 
+    /// Returns the tasks whose outcomes are remembered.
+    pub fn tasks(&self) -> TaskSet {
+        TaskSet::of(self.0.locked().by_task.keys().copied())
+    }
+
     /// Removes and returns the tasks that were redelivered with different outputs.
     pub fn take_changed(&self) -> TaskSet {
         std::mem::take(&mut self.0.locked().changed)

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use muster_proto::limits::OUTCOMES_OUT_MAX;
+use muster_proto::limits::{OUTCOMES_OUT_MAX, RANGES_MAX};
 use muster_proto::reason::{Explanation, Sentence};
 use muster_proto::task::FileRef;
 use muster_proto::task_set::TaskSet;
@@ -16,7 +16,7 @@ use muster_proto::wire::{
     Answer, CloseCode, DataUnavailable, Delivered, Demand, DescribeQueue, DrainWindow,
     ExplainSubject, ForgetSite, FoundData, Frame, InspectReply, KeyedTasks, Outcomes, OutputChunk,
     OutputUnavailable, Pools, QueueInfo, ReadOutputReply, StateRange, StatusReply, SubmitRecord,
-    SubmitRefusal, Submitted, Updated, WithdrawReserves,
+    SubmitRefusal, Submitted, Updated, Watch, WithdrawReserves,
 };
 use muster_proto::{Role, TaskId};
 use muster_transport::outbox::EXIT_STALL_TIMEOUT;
@@ -102,6 +102,9 @@ pub(super) struct Session {
     /// Tasks whose outcomes have been delivered to the user. If a restarted master resends these
     /// outcomes, they are dropped.
     delivered: TaskSet,
+    /// The tasks whose outcomes arrived before the last reconnect, and not since. A master that was
+    /// restored meanwhile may run them again, which the client must learn before it trusts later tasks.
+    rewatched: TaskSet,
     outcome_digests: Arc<OutcomeDigests>,
 }
 
@@ -141,6 +144,7 @@ impl Session {
             unanswered: VecDeque::new(),
             subscription: None,
             delivered: TaskSet::default(),
+            rewatched: TaskSet::default(),
             outcome_digests: Arc::default(),
         }
     }
@@ -277,18 +281,35 @@ impl Session {
     }
 
     /// Encodes the subscription and all unanswered requests into `bytes`, for a new connection.
-    fn resend_requests(&self, bytes: &mut Vec<u8>) {
+    fn resend_requests(&mut self, bytes: &mut Vec<u8>) {
         if self.options.role == Role::Master
             // If this client itself runs inside a Muster task, tell the master which one.
             && let Some(caller) = super::submits::calling_task()
         {
             Frame::from(caller).encode(bytes);
         }
-        if let Some(watch) = &self.subscription {
-            watch.frame.encode(bytes);
-        }
+        self.rewatched = self.outcome_digests.tasks();
+        self.encode_subscription(bytes);
         for (frame, _) in &self.unanswered {
             bytes.extend_from_slice(frame);
+        }
+    }
+
+    /// Encodes the subscription, widened by the `rewatched` tasks.
+    fn encode_subscription(&self, bytes: &mut Vec<u8>) {
+        let Some(Subscription { frame, .. }) = &self.subscription else {
+            return;
+        };
+        if let Frame::Watch(watch) = frame
+            && !self.rewatched.is_empty()
+            && watch.ranges.iter().all(|(_, last)| last.0 < u64::MAX)
+        {
+            let others =
+                self.rewatched.ranges().rev().take(RANGES_MAX.saturating_sub(watch.ranges.len()));
+            let tasks = TaskSet::from_iter(watch.ranges.iter().copied().chain(others));
+            Frame::from(Watch { ranges: tasks.ranges().collect() }).encode(bytes);
+        } else {
+            frame.encode(bytes);
         }
     }
 
@@ -306,8 +327,8 @@ impl Session {
                 self.unanswered.push_back((bytes[start..].to_vec(), reply));
             }
             SessionRequest::Watch(frame, sender) => {
-                frame.encode(bytes);
                 self.subscription = Some(Subscription { frame, sender, seen: TaskSet::default() });
+                self.encode_subscription(bytes);
             }
             SessionRequest::ForgetSite(frame) => Frame::from(frame).encode(bytes),
             SessionRequest::WithdrawReserves => Frame::from(WithdrawReserves {}).encode(bytes),
@@ -577,6 +598,7 @@ impl Session {
         let was_empty = outcomes.outcomes.is_empty();
         outcomes.outcomes.retain(|outcome| {
             let task = outcome.task;
+            self.rewatched.remove(task);
             // The user does not have the new result of a task that a restored master has run again.
             if self.outcome_digests.add(outcome) {
                 self.delivered.remove(task);
