@@ -220,7 +220,7 @@ impl<'a, 'b> User<'a, 'b> {
         for _ in 0..rows.len() {
             for row in &rows {
                 let reads_new_file = row.predecessors.iter().any(|file| running.contains(file));
-                if reads_new_file || !self.bound.is_current(row) {
+                if reads_new_file || running.contains(&row.output) || !self.bound.is_current(row) {
                     let needed =
                         row.predecessors.iter().filter(|file| self.deleted.contains(*file));
                     running.extend(needed.chain([&row.output]));
