@@ -348,3 +348,8 @@ def test_a_dismissed_sample_returns_with_its_input(lab, place):
     shell(f"echo b > b.in; {UPDATE}")
 
     assert Path("all").read_text() == "a\nb\n"
+
+
+def test_the_status_counts_a_row_that_has_returned():
+    shell("printf 'a\\nb\\n' > list; muster run --step one --output {}.x 'echo {} > {}.x' :::: list; echo a > list; muster retry .")
+    assert shell("echo b >> list; muster status .").stdout == "one  2 rows: 2 done\n"

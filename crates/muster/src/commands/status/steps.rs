@@ -9,7 +9,7 @@ use muster_proto::text::quantity::counted;
 use muster_proto::wire::KnownState;
 use muster_session::run::retry::complete_selection;
 use muster_session::run::{Reach, Resume, StepRetry};
-use muster_study::decision::{Action, Policy};
+use muster_study::decision::{Action, Policy, Wish};
 use muster_study::records::run_record::describe_command;
 use muster_study::study::Row;
 use serde_json::json;
@@ -123,6 +123,7 @@ fn decide_rows(
     for (step, identity, facts, action) in resume.actions() {
         let row = resume.study.row(identity).filter(|row| row.is_wanted() && row.step == step);
         let status = match (row.map(RowStatus::of), action) {
+            (None, Action::Keep) if facts.wish == Wish::Update => RowStatus::Done,
             (None, Action::Keep) => continue,
             (None, _) => RowStatus::New,
             (Some(RowStatus::Done), Action::Run(_) | Action::Refuse(_)) => RowStatus::Outdated,

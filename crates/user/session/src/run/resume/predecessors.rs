@@ -483,7 +483,7 @@ pub(super) enum BadStep {
     )]
     NoOutputs(String),
     #[error(
-        "the step {0} has rows that have not succeeded, and that the new tasks cannot wait for; finish it first, for example with `muster retry .`"
+        "the step {0} has rows that have not succeeded, and that the new tasks cannot wait for; finish it first, for example with `muster retry .`, and then repeat this command, which is not recorded"
     )]
     Incomplete(String),
 }
