@@ -5,7 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::path::Path;
 
+use muster_proto::os_text;
 use muster_proto::task::{InputFile, InputKind};
 
 use super::*;
