@@ -104,12 +104,15 @@ def test_a_retry_runs_a_merge_in_place_whose_predecessor_a_resume_has_repaired(l
     assert Path("all").read_text() == "1\n"
 
 
-@pytest.mark.parametrize(("options", "is_repeated"), [("--input data", True), ("--output result", False), ("", False)])
-def test_a_file_that_changed_during_two_runs_is_not_ignored(options, is_repeated):
+@pytest.mark.parametrize(
+    ("options", "runs", "is_repeated"),
+    [("--input data", 3, True), ("--output result", 2, True), ("--output result", 3, False), ("", 2, False)],
+)
+def test_a_file_that_changed_during_several_runs_is_not_ignored(options, runs, is_repeated):
     command = f"--in-place {options} 'cat data > result; echo edit | tee -a data'"
-    shell(f"echo first > data; muster run {command}; muster run {command}")
+    shell("echo first > data" + f"; muster run {command}" * runs)
     messages = shell(f"muster run --resume-changed {command}").stderr
-    assert Path("result").read_text().count("edit") == 1 + is_repeated
+    assert Path("result").read_text().count("edit") == runs - 1 + is_repeated
     assert is_repeated or "warning: data" in messages
 
 
