@@ -225,7 +225,9 @@ IDLE = "until ! muster status . | grep -q unfinished; do sleep 0.1; done; sleep 
 
 @pytest.mark.parametrize("download", ["muster wait .", "true"])
 def test_an_input_that_is_changed_back_before_the_download_is_a_doubt(lab, tmp_path, download):
-    step = f"muster submit --in-place --step one --output {{}}.o 'until [ -e {tmp_path}/go ]; do sleep 0.02; done; cat in > {{}}.o' ::: a b"
+    # If the command named the file `go`, it would be an input too.
+    Path("gate").write_text(f"until [ -e {tmp_path}/go ]; do sleep 0.02; done")
+    step = "muster submit --in-place --step one --output {}.o 'sh gate; cat in > {}.o' ::: a b"
     shell(f"echo 1 > in; {step}; echo 2 > in; touch {tmp_path}/go; {IDLE}; echo 1 > in; sleep 0.1; {download}")
 
     assert "in was rewritten" in shell("muster retry .", status=1).stderr

@@ -209,14 +209,16 @@ def test_some_are_waited_for_and_the_others_stay(federation: Federation) -> None
 
 def test_nothing_is_lost_by_who_is_interrupted_while_it_waits(federation: Federation) -> None:
     count, seen, interruptions = 2000, 0, 0
-    for number in range(count):
-        federation.submit(["/bin/true"], tag=number)
-    with interrupting():
-        while not federation.empty():
-            try:
-                seen += federation.wait(1) is not None
-            except Interruption:
-                interruptions += 1
+    # In one large batch, most tasks may end before the first wait, which leaves little to interrupt.
+    for first in range(0, count, 40):
+        for number in range(first, first + 40):
+            federation.submit(["/bin/true"], tag=number)
+        with interrupting():
+            while not federation.empty():
+                try:
+                    seen += federation.wait(1) is not None
+                except Interruption:
+                    interruptions += 1
     assert interruptions > 20 and seen == count
 
 
