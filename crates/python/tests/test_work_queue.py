@@ -43,14 +43,16 @@ def ran(queue: WorkQueue, task: Task) -> Task:
 
 def test_nothing_is_lost_by_who_is_interrupted_while_it_waits(working: WorkQueue) -> None:
     count, seen, interruptions = 1000, 0, 0
-    for _ in range(count):
-        working.submit(Task("true"))
-    with interrupting():
-        while not working.empty():
-            try:
-                seen += working.wait(1) is not None
-            except Interruption:
-                interruptions += 1
+    # In one large batch, most tasks may end before the first wait, which leaves little to interrupt.
+    for _ in range(count // 20):
+        for _ in range(20):
+            working.submit(Task("true"))
+        with interrupting():
+            while not working.empty():
+                try:
+                    seen += working.wait(1) is not None
+                except Interruption:
+                    interruptions += 1
     assert interruptions > 20 and seen == count
 
 
